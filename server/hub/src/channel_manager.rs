@@ -472,7 +472,7 @@ impl ChannelManager {
                 format!("a client may have at most {max} subscriptions; unsubscribe from one first");
             Refusal::new(Code::TooMany, message)
         };
-        if !client.has_room_for(&pattern, max) {
+        if !client.has_room_for(&new, max) {
             return Err(full());
         }
         if !memory::may_hold(client.subscription_count() * SUBSCRIPTION_BYTES) {
@@ -517,7 +517,16 @@ impl ChannelManager {
 
     /// Ends a subscription. Returns whether there was one.
     pub fn unsubscribe(&self, client: &Client, pattern: &Pattern) -> bool {
-        match client.unsubscribe(pattern) {
+        self.end_first(client, |subscription| subscription.pattern == *pattern)
+    }
+
+    /// Ends the subscriptions to which a client has given this number.
+    pub fn unsubscribe_number(&self, client: &Client, number: u64) {
+        while self.end_first(client, |subscription| subscription.number == number) {}
+    }
+
+    fn end_first(&self, client: &Client, which: impl Fn(&Subscription) -> bool) -> bool {
+        match client.unsubscribe(which) {
             Some(subscription) => {
                 self.leave(client, &subscription);
                 true

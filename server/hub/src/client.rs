@@ -1,12 +1,13 @@
 //! One connected client as the hub sees it: its name, its subscriptions, its outbox.
 
+use crate::batch::Batch;
 use crate::format::Format;
 use crate::outbox::Outbox;
 use crate::stream::Stream;
 use crate::time::{seconds, Now, Stamp};
 use crate::usage::Usage;
 use futures::task::AtomicWaker;
-use hubbub_shared::encoding::Out;
+use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::refusal::Code;
 use hubbub_shared::reply::ClientInfo;
@@ -139,8 +140,33 @@ pub struct Terms {
     pub attempts: u32,
 }
 
+/// Sees the messages of one subscription before they are queued. It is for protocols that count deliveries, or wait for
+/// acknowledgements. It runs under the channel's lock, so it must not publish or subscribe.
+pub trait Handler: Send + Sync {
+    /// Decides about a run of messages. `publisher` is the key of the client here that has published them.
+    fn take<'a>(
+        &self,
+        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        publisher: Option<u64>,
+        batch: &mut Batch,
+    ) -> Take;
+
+    /// Whether a group may choose it for the next message.
+    fn wants_more(&self) -> bool {
+        true
+    }
+}
+
+/// What a [`Handler`] has decided.
+pub enum Take {
+    /// The hub queues so many of the first messages in the client's format, with this number. Clients share these bytes.
+    First(usize, u64),
+    /// The handler has queued the messages itself.
+    Queued,
+}
+
 /// One subscription of a client.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Clone)]
 pub struct Subscription {
     /// The channel or pattern.
     pub pattern: Pattern,
@@ -150,12 +176,20 @@ pub struct Subscription {
     pub number: u64,
     /// If it acknowledges the messages of the group ([`crate::queues`]), on which terms.
     pub terms: Option<Terms>,
+    /// With a handler, it gets its own copy of each message, and the client may have others of the same pattern under other
+    /// numbers. Without one, the client gets one copy for all its subscriptions.
+    pub handler: Option<Arc<dyn Handler>>,
 }
 
 impl Subscription {
     /// A subscription without group or number.
     pub fn to(pattern: Pattern) -> Subscription {
-        Subscription { pattern, group: None, number: 0, terms: None }
+        Subscription { pattern, group: None, number: 0, terms: None, handler: None }
+    }
+
+    /// Whether one replaces the other.
+    fn is_same(&self, other: &Subscription) -> bool {
+        (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern
     }
 }
 
@@ -336,9 +370,9 @@ impl Client {
     }
 
     /// Whether it may have one more subscription.
-    pub fn has_room_for(&self, pattern: &Pattern, max: usize) -> bool {
+    pub fn has_room_for(&self, new: &Subscription, max: usize) -> bool {
         let state = self.state.lock();
-        state.subscriptions.len() < max || state.subscriptions.iter().any(|s| s.pattern == *pattern)
+        state.subscriptions.len() < max || state.subscriptions.iter().any(|s| s.is_same(new))
     }
 
     /// Records a subscription and runs the closure under the same lock, so that a client that leaves at this moment
@@ -353,7 +387,7 @@ impl Client {
         if state.gone {
             return Ok(());
         }
-        match state.subscriptions.iter().position(|s| s.pattern == new.pattern) {
+        match state.subscriptions.iter().position(|s| s.is_same(&new)) {
             Some(at) => {
                 enter(Some(&state.subscriptions[at]), &new);
                 state.subscriptions[at] = new;
@@ -369,10 +403,10 @@ impl Client {
         Ok(())
     }
 
-    /// Removes a subscription from its list.
-    pub fn unsubscribe(&self, pattern: &Pattern) -> Option<Subscription> {
+    /// Removes the first such subscription from its list.
+    pub fn unsubscribe(&self, which: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
         let mut state = self.state.lock();
-        let at = state.subscriptions.iter().position(|s| s.pattern == *pattern)?;
+        let at = state.subscriptions.iter().position(which)?;
         Some(state.subscriptions.swap_remove(at))
     }
 

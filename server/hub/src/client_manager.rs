@@ -73,6 +73,12 @@ impl ClientManager {
         }
     }
 
+    /// A subscriber without a connection. Its subscriptions need handlers, and it is in no list of clients.
+    pub fn detached(&self, name: ClientName, format: &'static Format, now: Now) -> Arc<Client> {
+        let key = self.next_key.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Client::new(key, name, SocketAddr::from(([0; 4], 0)), None, format, 0, now))
+    }
+
     /// Renames a client. Refused if somebody else uses the name. A name that `is_reserved` is an account's: only its
     /// connections get it, whoever uses it now.
     pub fn rename(&self, client: &Arc<Client>, name: ClientName, is_reserved: bool) -> Result<(), Refusal> {

@@ -3,12 +3,12 @@
 
 use crate::batch::Batch;
 use crate::block::Encoded;
-use crate::client::Client;
+use crate::client::{Client, Take};
 use crate::feed::Feed;
 use crate::format::{Format, TEXT};
 use crate::matcher::PatternNode;
 use crate::message::{Item, Publisher, Run, Wanted};
-use crate::subscribers::{pick, Group, Lane, Subscribers};
+use crate::subscribers::{pick, Group, Lane, Member, Subscribers};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::event::Message;
 use indexmap::IndexMap;
@@ -65,7 +65,7 @@ pub struct FanOut<'a, 'b> {
     last: Option<(Form<'a>, Encoded)>,
     /// How many clients each message was queued to.
     pub receivers: u64,
-    /// How many groups wanted the messages, and more if members had to be skipped.
+    /// How many groups and handlers had work with each message, and more if members had to be skipped.
     pub groups: usize,
 }
 
@@ -193,6 +193,33 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.receivers += u64::from(queued);
     }
 
+    /// Queues some of the messages to a member, unless its handler does. `is_alone` says that the next member is unlikely to
+    /// want the same bytes. Returns whether it got any.
+    fn deliver_to(&mut self, member: &Member, mut range: Range<usize>, is_alone: bool) -> bool {
+        let (client, format, mut number) = (&member.client, member.client.format(), member.number);
+        let (head, items) = (self.head, self.items);
+        let message = |n| head.message(n, &items[n], format);
+        if let Some(handler) = &member.handler {
+            let publisher = self.publisher.client.map(|publisher| publisher.key);
+            self.batch.worked(PASSED_OVER);
+            match handler.take(&mut range.clone().map(message), publisher, self.batch) {
+                Take::First(0, _) => return false,
+                Take::First(count, own) => (range.end, number) = (range.end.min(range.start + count), own),
+                Take::Queued => {
+                    self.groups += usize::from(range.start == 0);
+                    return true;
+                }
+            }
+        }
+        let count = range.len() as u64;
+        if is_alone && self.last.is_none() && self.publisher.received.is_none() {
+            let write = |out: &mut Vec<u8>| range.for_each(|n| (format.message)(&message(n), number, out));
+            return self.batch.write(client, count, write);
+        }
+        self.encode(Form { format, number, via: None, range });
+        self.deliver(client, count)
+    }
+
     /// Encodes the run once for each lane, and queues it to all clients for which `first` returns true: those that
     /// do not have it yet.
     fn lanes(
@@ -209,6 +236,13 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 first(client);
             });
             return;
+        }
+        let handled = subscribers.handled();
+        let is_alone = handled.len() == 1;
+        for member in handled {
+            let queued =
+                !self.is_left_out(&member.client) && self.deliver_to(member, 0..self.items.len(), is_alone);
+            self.receivers += u64::from(queued);
         }
         for &Lane { format, number, ref clients } in subscribers.lanes() {
             // Text does not show it, so all text clients are sent the same.
@@ -298,24 +332,25 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if *is_unserved {
                     continue;
                 }
-                let skip = |client: &Client| {
-                    let skip = self.is_left_out(client) || !client.outbox.is_open() || gets_them(client);
+                let skip = |Member { client, handler, .. }: &Member| {
+                    let has_enough =
+                        || handler.as_ref().map_or_else(|| gets_them(client), |own| !own.wants_more());
+                    let skip = self.is_left_out(client) || !client.outbox.is_open() || has_enough();
                     skipped.set(skipped.get() + usize::from(skip));
                     skip
                 };
-                let Some((client, number)) = pick(same, skip) else {
+                let Some(member) = pick(same, skip) else {
                     *is_unserved = true;
                     continue;
                 };
-                self.encode(Form { format: client.format(), number, via: None, range: n..n + 1 });
-                if self.deliver(client, 1) && !served.contains(&same[0].name) {
+                if self.deliver_to(member, n..n + 1, by_name.len() == 1) && !served.contains(&same[0].name) {
                     served.insert(same[0].name.clone());
                 }
             }
         }
         self.batch.worked(PASSED_OVER * skipped.get());
         // Skipping some members costs as much as serving one.
-        self.groups = by_name.len() + skipped.get() / SKIPS_A_MESSAGE / self.items.len().max(1);
+        self.groups += by_name.len() + skipped.get() / SKIPS_A_MESSAGE / self.items.len().max(1);
         self.receivers += served.len() as u64;
         Some(served)
     }

@@ -39,7 +39,7 @@ pub mod usage;
 pub use batch::{Batch, Dirty, MAX_WORK, NANOSECONDS_A_UNIT};
 pub use channel::{Channel, Retention, Topic, Unsaved};
 pub use channel_manager::{is_servers_own, ChannelManager, Restored, Source};
-pub use client::{Client, Login, Owner, Subscription, Terms};
+pub use client::{Client, Handler, Login, Owner, Subscription, Take, Terms};
 pub use client_manager::{new_name, ClientManager, UNNAMED};
 pub use counters::{Counters, BOUNDS_US};
 pub use feed::{Feed, Key};

@@ -45,7 +45,7 @@ struct Tree {
 pub struct Matcher {
     tree: RwLock<Tree>,
     version: AtomicU64,
-    /// Counts subscriptions with groups.
+    /// Counts subscriptions with groups or handlers.
     groups: AtomicU64,
     patterns: AtomicU64,
 }
@@ -71,7 +71,10 @@ impl Matcher {
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
         let mut tree = self.tree.write();
         self.node(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
-        self.groups.fetch_add(u64::from(subscription.group.is_some()), Ordering::Relaxed);
+        self.groups.fetch_add(
+            u64::from(subscription.group.is_some() || subscription.handler.is_some()),
+            Ordering::Relaxed,
+        );
     }
 
     /// Puts future messages of a pattern into a feed.

@@ -1,7 +1,7 @@
 //! The subscribers of one channel or pattern. All that get the same bytes form a lane, so a fan-out is one encoding
 //! and one loop per lane. The members of a group share the messages.
 
-use crate::client::{Client, Subscription};
+use crate::client::{Client, Handler, Subscription};
 use crate::feed::Feed;
 use crate::format::Format;
 use crate::remote::Share;
@@ -12,6 +12,19 @@ use std::sync::Arc;
 
 /// Clients by key: add, remove and find take constant time, and iteration is as fast as over an array.
 pub type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
+
+/// A subscription that is in no lane: it is in a group, or has a handler.
+pub struct Member {
+    /// The subscriber.
+    pub client: Arc<Client>,
+    /// Its own number for the subscription.
+    pub number: u64,
+    /// Sees the messages first.
+    pub handler: Option<Arc<dyn Handler>>,
+}
+
+/// Members by their client's key and their number.
+type Members = IndexMap<(u64, u64), Member, foldhash::fast::RandomState>;
 
 /// Subscribers that get the same bytes.
 pub struct Lane {
@@ -28,6 +41,8 @@ pub struct Lane {
 pub struct Subscribers {
     /// Usually one: most clients of a channel use the same protocol.
     lanes: SmallVec<[Lane; 1]>,
+    /// Those with a handler, outside of groups.
+    handled: Option<Box<Members>>,
     groups: Vec<Group>,
 }
 
@@ -37,7 +52,7 @@ pub struct Group {
     pub name: Arc<str>,
     /// Where its messages go, if its members acknowledge them. Such a group stays when its members leave.
     pub feed: Option<Arc<Feed>>,
-    members: IndexMap<u64, (Arc<Client>, u64), foldhash::fast::RandomState>,
+    members: Members,
     next: AtomicUsize,
 }
 
@@ -45,16 +60,21 @@ impl Subscribers {
     /// Adds a client, plainly or to a group.
     pub fn add(&mut self, client: &Arc<Client>, subscription: &Subscription) {
         let number = subscription.number;
+        let member = || Member { client: client.clone(), number, handler: subscription.handler.clone() };
         if let Some(name) = &subscription.group {
             let at = self.find(name, subscription.terms.is_some()).unwrap_or_else(|| {
                 self.groups.push(Group::new(name, None));
                 self.groups.len() - 1
             });
             let group = &mut self.groups[at];
-            group.members.insert(client.key, (client.clone(), number));
+            group.members.insert((client.key, number), member());
             if let (Some(feed), Some(terms)) = (&group.feed, subscription.terms) {
                 feed.join(client, terms);
             }
+            return;
+        }
+        if subscription.handler.is_some() {
+            self.handled.get_or_insert_default().insert((client.key, number), member());
             return;
         }
         let format = client.format();
@@ -68,13 +88,19 @@ impl Subscribers {
 
     /// How many subscribers are in no group.
     pub fn plain(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.clients.len()).sum()
+        self.lanes.iter().map(|lane| lane.clients.len()).sum::<usize>() + self.handled().len()
     }
 
     /// Removes a client that was added with the same subscription.
     pub fn remove(&mut self, client: &Client, subscription: &Subscription) {
         let Some(name) = &subscription.group else {
-            if let Some(at) = self.lanes.iter().position(|lane| lane.clients.contains_key(&client.key)) {
+            if subscription.handler.is_some() {
+                self.handled.take_if(|handled| {
+                    handled.swap_remove(&(client.key, subscription.number));
+                    handled.is_empty()
+                });
+            } else if let Some(at) = self.lanes.iter().position(|lane| lane.clients.contains_key(&client.key))
+            {
                 let clients = &mut self.lanes[at].clients;
                 clients.swap_remove(&client.key);
                 if clients.is_empty() {
@@ -88,7 +114,7 @@ impl Subscribers {
         };
         if let Some(at) = self.find(name, subscription.terms.is_some()) {
             let Group { members, feed, .. } = &mut self.groups[at];
-            members.swap_remove(&client.key);
+            members.swap_remove(&(client.key, subscription.number));
             if let Some(feed) = feed {
                 feed.leave(client);
             } else if members.is_empty() {
@@ -122,7 +148,7 @@ impl Subscribers {
 
     /// Whether there are no subscribers.
     pub fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.lanes.is_empty()
+        self.groups.is_empty() && self.lanes.is_empty() && self.handled.is_none()
     }
 
     /// The subscribers outside of groups.
@@ -131,7 +157,13 @@ impl Subscribers {
         &self.lanes
     }
 
-    /// Whether a client is subscribed outside of groups.
+    /// The subscriptions with a handler, outside of groups.
+    #[inline]
+    pub fn handled(&self) -> impl ExactSizeIterator<Item = &Member> {
+        self.handled.as_deref().map(Members::values).unwrap_or_default()
+    }
+
+    /// Whether a client is in a lane.
     pub fn has(&self, client: &Client) -> bool {
         self.lanes.iter().any(|lane| lane.clients.contains_key(&client.key))
     }
@@ -144,7 +176,7 @@ impl Subscribers {
     /// The counts that other servers get.
     pub fn share(&self) -> Share {
         Share {
-            plain: self.lanes.iter().map(|lane| lane.clients.len() as u32).sum(),
+            plain: self.plain() as u32,
             // The others have feeds of their own.
             groups: self
                 .groups
@@ -157,13 +189,17 @@ impl Subscribers {
 
     /// How many there are, including the members of groups.
     pub fn len(&self) -> usize {
-        let plain: usize = self.lanes.iter().map(|lane| lane.clients.len()).sum();
-        plain + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
+        self.plain() + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
     }
 
     /// All subscribers, including the members of groups.
     pub fn everyone(&self) -> impl Iterator<Item = &Arc<Client>> {
-        let members = self.groups.iter().flat_map(|g| g.members.values().map(|(client, _)| client));
+        let members = self
+            .groups
+            .iter()
+            .flat_map(|g| g.members.values())
+            .chain(self.handled())
+            .map(|member| &member.client);
         self.lanes.iter().flat_map(|lane| lane.clients.values()).chain(members)
     }
 }
@@ -174,17 +210,16 @@ impl Group {
     }
 }
 
-/// Chooses the next member among groups with the same name, and its own number for the subscription. Clients for which
-/// `skip` returns true are left out.
-pub fn pick<'a>(groups: &[&'a Group], skip: impl Fn(&Client) -> bool) -> Option<(&'a Arc<Client>, u64)> {
+/// Chooses the next member among groups with the same name. Those for which `skip` returns true are left out.
+pub fn pick<'a>(groups: &[&'a Group], skip: impl Fn(&Member) -> bool) -> Option<&'a Member> {
     let turn = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();
     let member = |mut n: usize| {
         groups.iter().find_map(|group| {
             let member = group.members.get_index(n);
             n = n.wrapping_sub(group.members.len());
-            member.map(|(_, (client, number))| (client, *number))
+            member.map(|(_, member)| member)
         })
     };
-    (0..count).filter_map(|n| member(turn.wrapping_add(n) % count)).find(|(client, _)| !skip(client))
+    (0..count).filter_map(|n| member(turn.wrapping_add(n) % count)).find(|member| !skip(member))
 }

@@ -202,8 +202,9 @@ impl super::Server {
     ) -> Result<()> {
         self.may_subscribe(client, new)?;
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
-        let before = client.subscriptions();
-        batch.worked(new.len() * (SUBSCRIBED + before.len()));
+        // If the only one is refused, there is nothing to undo.
+        let before = if new.len() > 1 { client.subscriptions() } else { Vec::new() };
+        batch.worked(new.len() * (SUBSCRIBED + client.subscription_count()));
         for (n, subscription) in new.iter().enumerate() {
             if let Err(refusal) =
                 channels.subscribe_with(client, receiver, subscription.clone(), max, batch.now)

@@ -18,6 +18,16 @@ impl Server {
         }
     }
 
+    /// Ends the subscriptions that are closed to a client now.
+    pub fn enforce_subscriptions(&self, client: &Arc<Client>, batch: &mut Batch) {
+        for subscription in client.subscriptions() {
+            if self.may_subscribe(client, std::slice::from_ref(&subscription)).is_err() {
+                self.hub.channels.unsubscribe(client, &subscription.pattern);
+                self.hub.tell(client, &Out::Closed(subscription.pattern.as_str()), 0, batch);
+            }
+        }
+    }
+
     /// Closes a client that may not stay, and ends its subscriptions and services that are closed to it now.
     pub fn enforce(&self, client: &Arc<Client>, batch: &mut Batch) {
         let Server { hub, services, access, .. } = self;
@@ -30,17 +40,10 @@ impl Server {
         if let Err(refusal) = standing {
             return hub.close(client, Farewell::Sent(refusal), batch);
         }
-        let may =
-            |kind, name: &str| access.may(login.as_deref(), Some(client), Right::Read, kind, name).is_ok();
-        for subscription in client.subscriptions() {
-            let name = subscription.pattern.as_str();
-            if !may(Kind::Channel, name) {
-                hub.channels.unsubscribe(client, &subscription.pattern);
-                hub.tell(client, &Out::Closed(name), 0, batch);
-            }
-        }
+        self.enforce_subscriptions(client, batch);
         for name in services.offered_by(client) {
-            if !may(Kind::Service, &name) && services.withdraw(client, &name).is_ok() {
+            let may = access.may(login.as_deref(), Some(client), Right::Read, Kind::Service, &name);
+            if may.is_err() && services.withdraw(client, &name).is_ok() {
                 let notice = format!("you may no longer offer {name}");
                 hub.tell(client, &Out::Notice("access", &notice), 0, batch);
             }
