@@ -145,9 +145,9 @@ pub fn is_hubs_own(channel: &str) -> bool {
     channel.starts_with('$')
 }
 
-/// Whether a channel is in some client's inbox.
+/// Whether a channel is for replies to one client. `_INBOX` is where the libraries of NATS expect them.
 pub fn is_inbox(channel: &str) -> bool {
-    channel.starts_with("$inbox.")
+    channel.starts_with("$inbox.") || channel.starts_with("_INBOX.")
 }
 
 /// Whether a channel has the messages that a group could not do.

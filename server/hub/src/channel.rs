@@ -160,6 +160,11 @@ impl Channel {
         }
     }
 
+    /// A channel for one run, which is in no table.
+    pub fn passing(name: Arc<str>, now_ms: i64, base: u64) -> Self {
+        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base, 0, false, false) }
+    }
+
     /// Counts, encodes and queues a run of messages from one publisher. Also returns whether the log is full.
     pub fn publish(
         self: &Arc<Self>,

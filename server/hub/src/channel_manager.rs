@@ -180,6 +180,20 @@ impl ChannelManager {
         Ok(channel)
     }
 
+    /// The same for somebody who is about to publish so many messages. A channel below `_INBOX` is not added to the
+    /// others for that: each reply has another one.
+    pub fn open_for(&self, name: &str, messages: usize, now: Now) -> Result<Arc<Channel>, Refusal> {
+        if !is_inbox(name) || is_hubs_own(name) || self.by_name.contains_key(name) {
+            return self.open(name, now);
+        }
+        let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
+        let channel = Channel::passing(channel_str(name)?.into(), now.unix_ms, base);
+        if let Some(shares) = self.remote.get(name) {
+            channel.set_remote(shares.clone());
+        }
+        Ok(Arc::new(channel))
+    }
+
     /// Adds a channel of an earlier run of this server, before any client comes. Returns whether there was room.
     pub fn restore(&self, row: Restored<'_>) -> bool {
         if let Some(at_ms) = row.deleted_ms {
@@ -262,7 +276,7 @@ impl ChannelManager {
 
     /// Queues a run from another server to the subscribers here. Returns how many there are.
     pub fn deliver(&self, run: &Run<'_>, wanted: Wanted<'_>, batch: &mut Batch) -> Result<u64, Refusal> {
-        let mut channel = self.open(run.channel, batch.now)?;
+        let mut channel = self.open_for(run.channel, 0, batch.now)?;
         loop {
             let delivered = match run.is_ordered {
                 true => channel.deliver_in_order(run, wanted, &self.matcher, &self.order, batch),

@@ -71,7 +71,7 @@ impl Server {
             channel_str(name)?;
             return Err(refusal);
         }
-        Ok(Grant { channel: self.hub.channels.open(name, now)?, stamp })
+        Ok(Grant { channel: self.hub.channels.open_for(name, 0, now)?, stamp })
     }
 
     /// The same for an existing channel, given its exact name. `None` if there is none, or the caller may not
@@ -199,11 +199,12 @@ impl Server {
         }
         if grant.channel.is_special() {
             // It may have been removed, and made again as a durable one.
-            let channel = self.hub.channels.open(grant.name(), batch.now)?;
+            let channel = self.hub.channels.open_for(grant.name(), items.len(), batch.now)?;
             if channel.is_durable() {
                 let run = Durable::new(self, &channel, &publisher, &caller.name, items, acks(), batch);
                 return run.submit(self).map(|()| None);
             }
+            return deliver(&self.hub, &channel, &publisher, items, batch).map(Some);
         }
         deliver(&self.hub, &grant.channel, &publisher, items, batch).map(Some)
     }

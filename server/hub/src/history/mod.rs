@@ -140,7 +140,7 @@ impl History {
 
     /// The first rule that covers a channel.
     pub fn rule(&self, channel: &str) -> Option<Retention> {
-        let rules = self.rules.get()?;
+        let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         rules.iter().find(|(pattern, _)| pattern.matches(channel)).map(|(_, retention)| *retention)
     }
 
