@@ -102,6 +102,7 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
             rt::spawn(order::keep(writer.clone(), store.clone()));
         }
     }
+    rt::spawn(store::keep_values(hub.clone(), store.clone()));
     rt::spawn(enforce(server.clone(), writer.clone()));
     rt::spawn(queues::keep(writer.clone(), server.services.clone(), store.clone()));
     if let Some(tls) = &listener.tls {
@@ -169,6 +170,9 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
     if let Some(store) = store {
         // Nothing changes any more.
         queues::save_all(hub, &store);
+        if hub.values.has_unsaved() {
+            store.save_values(None);
+        }
         rt::unblock(move || store.close()).await;
     }
     drop((ready_file, held));

@@ -92,6 +92,12 @@ pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// The same for all clients at one address, together. A guess: an eighth of all.
 pub const MAX_SCHEDULED_BY_ADDRESS: usize = 8 << 20;
+/// Bytes of retained messages and stored sessions together, or an eighth of the memory limit if that is less; over it:
+/// `too-many`. A guess: every server has all of them in memory.
+pub const MAX_VALUE_BYTES: usize = 256 << 20;
+/// Deletions of those that servers remember, so that one that was away does not bring them back. A guess; the oldest are
+/// forgotten.
+pub const MAX_DELETED_VALUES: usize = 50_000;
 /// Bytes queued to another server, not counting the snapshot at the start. A guess at what a burst leaves within a
 /// second on a fast network (twice the longest frame of a client, if that is more). Over it: the link is closed and
 /// opened again, and lost messages show as gaps in `seq`.

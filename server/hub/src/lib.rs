@@ -35,6 +35,7 @@ mod subscribers;
 mod sys_event;
 pub mod time;
 pub mod usage;
+mod values;
 
 pub use batch::{Batch, Dirty, MAX_WORK, NANOSECONDS_A_UNIT};
 pub use channel::{Channel, Retention, Topic, Unsaved};
@@ -53,6 +54,7 @@ pub use schedules::{Scheduled, Schedules};
 pub use stream::Stream;
 pub use sys_event::SysEvent;
 pub use time::{seconds, Now, Stamp};
+pub use values::{Value, Values};
 
 use hubbub_shared::encoding::{Direct, Out, Payload};
 use hubbub_shared::limits::Limits;
@@ -109,6 +111,8 @@ pub struct Hub {
     pub schedules: Mutex<Schedules>,
     /// The groups whose members acknowledge messages.
     pub queues: Queues,
+    /// What protocols store.
+    pub values: Values,
     /// Counters for `stats`.
     pub counters: Counters,
     /// The configured limits.
@@ -129,6 +133,7 @@ impl Hub {
             once: Mutex::default(),
             schedules: Mutex::default(),
             queues: Queues::default(),
+            values: Values::new(&limits),
             counters: Counters::default(),
             limits,
             observers,

@@ -106,6 +106,15 @@ pub enum Row {
     Topic(String, Topic),
     /// Something that admins have decided.
     Access(String, Record),
+    /// Something that a protocol stores: its key, when it was set, and its text.
+    Value(String, i64, Option<String>),
+}
+
+impl Row {
+    /// The row of a value.
+    pub fn value(key: &str, value: &hub::Value) -> Row {
+        Row::Value(key.to_owned(), value.at_ms, value.text.as_deref().map(str::to_owned))
+    }
 }
 
 /// Everything but messages and requests.

@@ -16,7 +16,7 @@ use event_listener::Event;
 use hubbub_hub::block::{Block, Encoded};
 use hubbub_hub::once::Taken;
 use hubbub_hub::{
-    seconds, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Topic, Wanted,
+    seconds, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Topic, Value, Wanted,
 };
 use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::MAX_LINK_QUEUE;
@@ -194,6 +194,7 @@ impl Peers {
         let Copies { interest, services, .. } = std::mem::take(&mut *peer.copies.lock());
         self.withdraw(hub, peer, interest.keys(), services.keys());
         self.services.server_lost(peer.key, hub, batch);
+        self.changed.notify(usize::MAX);
     }
 
     /// Whether a server that has stopped may have had something left to send.
@@ -284,6 +285,11 @@ impl Peers {
             let ends = ends.iter().map(|(name, last)| (name.to_string(), *last)).collect();
             self.send_all(&Control::Committed(ends), batch);
         }
+    }
+
+    /// Sends a value that has changed here.
+    pub fn tell_value(&self, key: &str, value: &Value, batch: &mut Batch) {
+        self.send_all(&Control::Rows(vec![Row::value(key, value)]), batch);
     }
 
     /// Announces to all peers that the links are about to end.
@@ -436,6 +442,7 @@ impl Peers {
                 }
             }
             Row::Access(key, record) => self.access.take(vec![(key, record)]),
+            Row::Value(key, at_ms, text) => hub.values.hear(&key, Value { at_ms, text: text.map(Arc::from) }),
             Row::Topic(channel, topic) => {
                 // Forward the new topic: the server that set it may go before it has told all others.
                 if hub.channels.keep_latest(&channel, topic.clone(), batch.now) {
@@ -482,7 +489,7 @@ impl Own {
             Row::Interest(pattern, share) => self.interest.set(pattern, share.clone()).0,
             Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
             Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
-            Row::Closed(..) | Row::Topic(..) | Row::Access(..) => false,
+            Row::Closed(..) | Row::Topic(..) | Row::Access(..) | Row::Value(..) => false,
         }
     }
 }

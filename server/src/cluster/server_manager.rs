@@ -187,6 +187,15 @@ impl ServerManager {
         }
     }
 
+    /// The names of the linked servers that are not about to stop.
+    pub fn serving(&self) -> Vec<Arc<str>> {
+        let peers = self.peers.all();
+        let seen = self.seen.lock();
+        let drains =
+            |peer: &Peer| seen.iter().any(|seen| seen.member.id == peer.member.id && seen.load.draining);
+        peers.iter().filter(|peer| !drains(peer)).map(|peer| peer.name.clone()).collect()
+    }
+
     /// The linked server with this name.
     pub fn linked(&self, name: &str) -> Option<Asked> {
         let mut peers = self.peers.all();
@@ -288,8 +297,11 @@ impl Observer for ServerManager {
     }
 
     fn batch_ends(&self, hub: &Hub, batch: &mut Batch) {
+        // Without links they are dropped: a new link begins with all values.
+        let values = hub.values.take_untold();
         if self.peers.any() {
             self.peers.tell_changes(hub, batch);
+            values.iter().for_each(|(key, value)| self.peers.tell_value(key, value, batch));
             self.peers.tell_committed(hub, batch);
         }
     }

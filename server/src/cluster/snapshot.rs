@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// Rows of a part. A guess at half a millisecond.
 const PART: usize = 250;
+/// A part of the values ends after so many bytes.
+const PART_BYTES: usize = 256 << 10;
 
 /// Up to this many patterns are sorted: simulations must be able to repeat a run. More would take long.
 const MAX_SORTED: usize = 1_000;
@@ -28,6 +30,8 @@ pub struct Snapshot {
 enum Stage {
     /// What admins have decided, after this key. It comes first, so that nobody reads what is closed to them.
     Access(String),
+    /// What protocols store, after this key.
+    Values(Arc<str>),
     /// Channels after this one, with their topics.
     Channels(Arc<str>),
     Patterns(std::vec::IntoIter<Pattern>),
@@ -52,7 +56,19 @@ impl Snapshot {
                 let part = access.records().after(last, PART);
                 let next = part.last().map(|(key, _)| Stage::Access(key.clone()));
                 rows.extend(part.into_iter().map(|(key, record)| Row::Access(key, record)));
-                next.unwrap_or_else(|| Stage::Channels("".into()))
+                next.unwrap_or_else(|| Stage::Values("".into()))
+            }
+            Stage::Values(last) => {
+                let mut bytes = 0;
+                while let Some((key, value)) = hub.values.next("", last) {
+                    bytes += value.text.as_deref().map_or(0, str::len);
+                    rows.push(Row::value(&key, &value));
+                    *last = key;
+                    if rows.len() == PART || bytes >= PART_BYTES {
+                        return Some(rows);
+                    }
+                }
+                Stage::Channels("".into())
             }
             Stage::Channels(last) => {
                 let part = hub.channels.after(Bound::Excluded(&**last), PART);

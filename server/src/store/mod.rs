@@ -6,9 +6,11 @@
 
 mod archive;
 mod saver;
+mod values;
 
 pub use archive::{message, OnDisk};
 pub use saver::{as_stored, save_channel};
+pub use values::keep_values;
 
 use crate::access::records::Record;
 use crate::access::Access;
@@ -58,6 +60,7 @@ pub fn restore(database: &dyn Database, hub: &Hub) -> Result<(), Error> {
         last_place = last_place.max(row.id);
     })?;
     hub.channels.history.resume(server, last_place);
+    values::restore(&*reader, hub)?;
     let mut left_out = 0;
     reader.channels(&mut |row| {
         let topic = |topic: store::Topic<'_>| Topic {
@@ -115,6 +118,9 @@ pub fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
 pub fn restore_access(database: &dyn Database, access: &Access) -> Result<(), Error> {
     let mut records = Vec::new();
     database.reader()?.access(&mut |key, at_ms, entry| {
+        if key.starts_with(values::PREFIX) {
+            return;
+        }
         // What a newer version has written is left alone.
         if let Ok(entry) = entry.map(serde_json::from_str).transpose() {
             records.push((key.to_owned(), Record { at_ms, entry }));

@@ -123,6 +123,8 @@ pub trait Transaction {
     fn remove_schedule(&mut self, id: u64) -> Result<bool, Error>;
     /// Records what admins have decided for a key, unless something later is there.
     fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error>;
+    /// Removes a key that was deleted, and the memory of that.
+    fn forget_access(&mut self, key: &str) -> Result<(), Error>;
     /// Adds or changes a queue. Returns its number.
     fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error>;
     /// Adds a job to a queue, or changes it.

@@ -517,6 +517,11 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
+    fn forget_access(&mut self, key: &str) -> Result<(), Error> {
+        self.later.push(("DELETE FROM hubbub.access WHERE key = $1", vec![Box::new(key.to_owned())]));
+        Ok(())
+    }
+
     fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error> {
         let Queue { group, pattern, start_ms, used_ms, seen } = *queue;
         let insert = "INSERT INTO hubbub.queue (server, group_name, pattern, start_ms, used_ms, seen)

@@ -357,6 +357,12 @@ impl Transaction for SqliteTransaction<'_> {
         })
     }
 
+    fn forget_access(&mut self, key: &str) -> Result<(), Error> {
+        self.part(|this| {
+            this.connection.prepare_cached("DELETE FROM access WHERE key = ?1")?.execute([key]).map(drop)
+        })
+    }
+
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         self.part(|this| {
             this.memory.channels.write(this.connection)?;
