@@ -8,7 +8,9 @@ use std::io;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::net::UnixStream;
+use std::pin::Pin;
 use std::sync::OnceLock;
+use std::task::{ready, Context, Poll};
 use std::time::{Duration, Instant};
 
 /// A non-blocking TCP connection.
@@ -84,6 +86,32 @@ pub async fn turn_of_long_work() {
     if since.elapsed() >= TOGETHER {
         yield_now().await;
         *since = Instant::now();
+    }
+}
+
+/// A timer for a deadline that moves on all the time. To set a timer wakes the reactor, so this one is set again only when
+/// it has rung too early, or would ring too late.
+#[derive(Default)]
+pub struct Alarm(Option<Box<(Instant, async_io::Timer)>>);
+
+impl Alarm {
+    /// Ready when the deadline has come.
+    pub fn poll(&mut self, deadline: Option<Instant>, context: &mut Context<'_>) -> Poll<()> {
+        let Some(deadline) = deadline else {
+            self.0 = None;
+            return Poll::Pending;
+        };
+        loop {
+            self.0.take_if(|set| set.0 > deadline);
+            let (at, timer) =
+                &mut **self.0.get_or_insert_with(|| Box::new((deadline, async_io::Timer::at(deadline))));
+            ready!(Pin::new(timer).poll(context));
+            let is_due = *at == deadline;
+            self.0 = None;
+            if is_due {
+                return Poll::Ready(());
+            }
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use std::future::{poll_fn, Future};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// Bytes per read. Measured: reads of 4 KiB cost 3.4 times as much on fan-out.
@@ -169,6 +169,7 @@ struct Connection {
     paused: bool,
     /// Whether the last read was left for later, because there is much to do.
     is_deferred: bool,
+    alarm: rt::Alarm,
 }
 
 /// Registers a client and serves it until its connection ends.
@@ -183,6 +184,7 @@ pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, ad
         unread: Vec::new(),
         paused: false,
         is_deferred: false,
+        alarm: rt::Alarm::default(),
     };
     let turn = writer.hand_over(batch);
     rt::spawn(connection.serve(turn));
@@ -220,14 +222,7 @@ impl Connection {
                 Box::pin(rt::turn_of_long_work()).await;
                 Ready::ToGoOn
             } else {
-                let readable = readable(&self.client, &*self.protocol);
-                let in_time = match self.protocol.deadline() {
-                    None => {
-                        readable.await;
-                        true
-                    }
-                    Some(deadline) => Box::pin(rt::before(deadline, readable)).await.is_some(),
-                };
+                let in_time = poll_fn(|context| self.poll_ready(context)).await;
                 if self.unread.len() >= READ {
                     Box::pin(rt::turn_of_long_work()).await;
                 }
@@ -253,6 +248,19 @@ impl Connection {
         // If the writer found the connection broken, the hub does not know yet.
         Box::pin(self.leave("connection reset")).await;
         false
+    }
+
+    /// True when there is data, an error or work, or the hub has closed the connection; false at the protocol's deadline.
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        let client = &self.client;
+        client.task.register(context.waker());
+        if self.protocol.has_work()
+            || !client.outbox.is_open()
+            || client.stream().is_none_or(|stream| stream.poll_readable(context).is_ready())
+        {
+            return Poll::Ready(true);
+        }
+        self.alarm.poll(self.protocol.deadline(), context).map(|()| false)
     }
 
     /// Slows a publisher down.
@@ -455,18 +463,6 @@ async fn answered(client: &Client, is_there: impl Fn() -> bool) {
         } else {
             Poll::Pending
         }
-    })
-    .await;
-}
-
-/// Waits until there is data, an error or work, or the hub has closed the connection.
-async fn readable(client: &Client, protocol: &dyn Protocol) {
-    poll_fn(|context| {
-        client.task.register(context.waker());
-        if protocol.has_work() || !client.outbox.is_open() {
-            return Poll::Ready(());
-        }
-        client.stream().map_or(Poll::Ready(()), |stream| stream.poll_readable(context))
     })
     .await;
 }
