@@ -5,4 +5,5 @@ pub mod connection;
 pub mod listener;
 pub mod stream;
 pub mod tls;
+pub mod websocket;
 pub mod writer;

@@ -43,7 +43,7 @@ pub fn site(server: &Arc<Server>, web: &Web, data_dir: &Path) -> Arc<Site> {
     let lines: Start =
         Box::new(move |client, batch| Box::new(native::Session::new(&native, client, batch.now)));
     let files = (web.files > 0).then(|| Files::new(data_dir.join("files"), web.files as u64).into());
-    Arc::new(Site { server: server.clone(), web: web.clone(), files, lines })
+    Arc::new(Site { server: server.clone(), web: web.clone(), files, lines, sockets: Vec::new() })
 }
 
 /// The port of an older system, by its name. Its files go to the data folder.

@@ -1,10 +1,12 @@
-//! The hub's own protocol over a WebSocket: each message is one JSON object, in both directions. It wraps the protocol of
-//! a plain connection, which is passed in.
+//! A protocol over a WebSocket. In the hub's own, each message is one JSON object, in both directions. Others get the bytes
+//! of all messages as one stream. It wraps the protocol of a plain connection, which is passed in.
 
-use super::websocket::{push_text, Decoder, Received};
+use super::problem::Problem;
+use super::request::Request;
 use crate::net::connection::{Input, Protocol};
+use crate::net::websocket::{accept_key, push_text, Decoder, Received};
 use crate::operations::{Caller, Server};
-use hubbub_hub::{Batch, Client, Farewell, Format};
+use hubbub_hub::{memory, Batch, Client, Farewell, Format};
 use hubbub_shared::encoding::{Encoding, Out};
 use hubbub_shared::refusal::{Code, Refusal};
 use std::sync::Arc;
@@ -39,28 +41,49 @@ fn in_one_line(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out.pop_if(|last| *last == b'\n');
 }
 
+/// The answer to the handshake of a WebSocket. It agrees to the first subprotocol that begins with the name.
+pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Vec<u8>, Problem> {
+    let key = request.header("sec-websocket-key").filter(|_| request.wants_websocket());
+    let key = key.ok_or_else(|| Problem::new(40016, "this address is for WebSockets"))?;
+    let mut offered = request.header("sec-websocket-protocol").unwrap_or_default().split(',').map(str::trim);
+    let agreed = protocol.and_then(|name| offered.find(|offered| offered.starts_with(name)));
+    let agreed = agreed.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
+    let head = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: ";
+    Ok(format!("{head}{}\r\n{agreed}\r\n", accept_key(key)).into_bytes())
+}
+
 /// One client.
 pub struct Connect {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
-    /// The protocol of JSON lines.
-    lines: Box<dyn Protocol>,
+    inner: Box<dyn Protocol>,
+    /// Whether that is the protocol of JSON lines.
+    is_lines: bool,
     decoder: Decoder,
-    /// Lines that were received and have not run.
+    /// What was received and has not run.
     waiting: Vec<u8>,
+    /// Whether there may be whole commands in that.
+    has_commands: bool,
     is_over: bool,
 }
 
 impl Connect {
-    /// A connection after the handshake.
-    pub fn new(server: Arc<Server>, client: &Arc<Client>, lines: Box<dyn Protocol>) -> Connect {
+    /// A connection of the hub's own protocol, after the handshake.
+    pub fn of_lines(server: Arc<Server>, client: &Arc<Client>, lines: Box<dyn Protocol>) -> Connect {
         client.begin_stream(&JSON);
+        Connect { is_lines: true, ..Connect::of_bytes(server, client, lines) }
+    }
+
+    /// The same for another protocol.
+    pub fn of_bytes(server: Arc<Server>, client: &Arc<Client>, inner: Box<dyn Protocol>) -> Connect {
         Connect {
             server,
             client: client.clone(),
             caller: Caller::new(client.clone()),
-            lines,
+            inner,
+            is_lines: false,
+            has_commands: false,
             decoder: Decoder::default(),
             waiting: Vec::new(),
             is_over: false,
@@ -69,11 +92,18 @@ impl Connect {
 
     /// Runs the commands that wait, as far as that is possible now.
     fn run(&mut self, batch: &mut Batch) {
-        let ran = self.lines.on_data(batch, Input::Lent(&self.waiting));
+        let ran = self.inner.on_data(batch, Input::Lent(&self.waiting));
         self.waiting.drain(..ran);
+        let has_stopped =
+            self.is_lines || batch.is_long() || self.inner.is_blocked() || self.inner.has_work();
+        self.has_commands = has_stopped && !self.waiting.is_empty();
     }
 
     fn add(&mut self, message: &[u8], batch: &mut Batch) {
+        if !self.is_lines {
+            self.has_commands = true;
+            return self.waiting.extend_from_slice(message);
+        }
         let message = message.trim_ascii_start();
         if !message.starts_with(b"{") {
             self.run(batch);
@@ -89,29 +119,29 @@ impl Connect {
             *byte = if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte };
         }
         self.waiting.push(b'\n');
+        self.has_commands = true;
     }
 }
 
 impl Protocol for Connect {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
         let (unread, mut used) = (input.unread(), 0);
-        self.caller.refresh();
-        let max = self.server.limits_of(&self.caller).max_frame;
         loop {
             self.run(batch);
             // Clients that do not read their replies get no more, and their commands wait.
-            if self.is_over || !self.waiting.is_empty() {
+            if self.is_finished() || self.has_commands {
                 break;
             }
-            let before = used;
+            self.caller.refresh();
+            let (before, max) = (used, self.server.limits_of(&self.caller).max_frame);
             // Messages that follow each other run together: what they publish to one channel is written once.
-            while self.waiting.len() < TOGETHER && !self.is_over {
+            while used - before < TOGETHER && !self.is_over {
                 let Some((received, length)) = self.decoder.next(&unread[used..], max) else { break };
                 match received {
                     Received::Nothing => {}
                     Received::Message(message) => self.add(&message, batch),
                     // They are read again when the commands before them have run.
-                    Received::Reply(_) | Received::Close(_) if !self.waiting.is_empty() => break,
+                    Received::Reply(_) | Received::Close(_) if self.has_commands => break,
                     Received::Reply(reply) => drop(batch.write(&self.client, 0, |out| out.extend(reply))),
                     Received::Close(reply) => {
                         batch.write(&self.client, 0, |out| out.extend(reply));
@@ -124,38 +154,41 @@ impl Protocol for Connect {
                 break;
             }
         }
-        self.waiting.shrink_to(4 << 10);
+        self.waiting.shrink_to((4 << 10).max(2 * self.waiting.len()));
+        if !self.has_commands && !memory::may_hold(self.waiting.len()) {
+            self.server.hub.close(&self.client, Farewell::Sent(memory::refusal()), batch);
+        }
         used
     }
 
     fn is_finished(&self) -> bool {
-        self.is_over || self.lines.is_finished()
+        self.is_over || self.inner.is_finished()
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.lines.deadline()
+        self.inner.deadline()
     }
 
     fn on_deadline(&mut self, batch: &mut Batch) {
-        self.lines.on_deadline(batch);
+        self.inner.on_deadline(batch);
     }
 
     fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
-        self.lines.on_disconnect(reason, batch);
+        self.inner.on_disconnect(reason, batch);
         if self.is_over {
             self.server.hub.close(&self.client, Farewell::Left("closed by client"), batch);
         }
     }
 
     fn is_blocked(&self) -> bool {
-        self.lines.is_blocked()
+        self.inner.is_blocked()
     }
 
     fn has_work(&self) -> bool {
-        !self.waiting.is_empty() || self.lines.has_work()
+        self.has_commands || self.inner.has_work()
     }
 
     fn send_keepalive(&mut self, batch: &mut Batch) {
-        self.lines.send_keepalive(batch);
+        self.inner.send_keepalive(batch);
     }
 }

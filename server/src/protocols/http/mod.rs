@@ -15,7 +15,6 @@ mod request;
 mod response;
 mod routes;
 mod web;
-mod websocket;
 
 pub use detect::{detect, refuse};
 pub use files::Files;
@@ -47,6 +46,9 @@ pub struct Site {
     pub files: Option<Arc<Files>>,
     /// Starts the protocol of JSON lines, for WebSockets that speak it.
     pub lines: Start,
+    /// Other protocols over WebSockets, by their name, which is their path and their subprotocol. They get the bytes of the
+    /// messages, and write frames.
+    pub sockets: Vec<(&'static str, Start)>,
 }
 
 /// A connection that sends requests.

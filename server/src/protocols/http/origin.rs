@@ -36,7 +36,7 @@ pub fn check(web: &Web, request: &Request<'_>, is_open: bool) -> Result<(), Prob
 
 /// Whether everybody may have this: it tells and changes nothing.
 pub fn is_public(request: &Request<'_>) -> bool {
-    let is_question = matches!(request.method, "GET" | "HEAD");
+    let is_question = matches!(request.method, "GET" | "HEAD") && !request.wants_websocket();
     request.method == "OPTIONS"
         || is_question
             && match &request.path[..] {

@@ -95,6 +95,11 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Whether it is the handshake of a WebSocket.
+    pub fn wants_websocket(&self) -> bool {
+        self.header("upgrade").is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
+    }
+
     /// A header as it was sent, if it is ASCII.
     pub fn header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;

@@ -2,7 +2,7 @@
 //! request, when it is known who sends it.
 
 use super::commands::{self, Arguments};
-use super::connect::Connect;
+use super::connect::{upgrade, Connect};
 use super::files::{self, Download};
 use super::ntfy::account;
 use super::ntfy::message;
@@ -11,7 +11,7 @@ use super::ntfy::stream::{self, Stream};
 use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, push_json, Response, TEXT};
-use super::{metrics, openapi, web, websocket, Answered, Http, Site};
+use super::{metrics, openapi, web, Answered, Http, Site};
 use crate::operations::{self, Call, Outcome, Slow};
 use hubbub_hub::Batch;
 use hubbub_shared::access::{Kind, Right};
@@ -44,6 +44,19 @@ impl Http {
                 Ok(())
             }
             ("PUT" | "POST", []) => self.publish(publication::read_json(request, &body)?, request, batch),
+            ("GET", [] | [_]) if request.wants_websocket() => {
+                // Many clients know only the port.
+                let found =
+                    site.sockets.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
+                let (name, start) = found.ok_or_else(|| {
+                    Problem::new(40401, "there is no such WebSocket; a channel's is at /CHANNEL/ws")
+                })?;
+                let head = upgrade(request, Some(name))?;
+                batch.write(&self.client, 0, |out| out.extend_from_slice(&head));
+                let inner = start(&self.client, batch);
+                self.successor = Some(Box::new(Connect::of_bytes(site.server.clone(), &self.client, inner)));
+                Ok(())
+            }
             ("GET" | "HEAD", [] | [_]) if is_for_browser(request) => {
                 self.send_file("index.html", request, batch)
             }
@@ -82,10 +95,10 @@ impl Http {
                 Ok(())
             }
             ("GET", ["v1", "connect"]) => {
-                let head = websocket::upgrade(request)?;
+                let head = upgrade(request, None)?;
                 batch.write(&self.client, 0, |out| out.extend_from_slice(&head));
                 let lines = (site.lines)(&self.client, batch);
-                self.successor = Some(Box::new(Connect::new(site.server.clone(), &self.client, lines)));
+                self.successor = Some(Box::new(Connect::of_lines(site.server.clone(), &self.client, lines)));
                 Ok(())
             }
             ("GET", ["v1", name @ ("health" | "version" | "account")]) => {
@@ -114,7 +127,7 @@ impl Http {
             }
             ("GET", [topics, name]) if kind(name).is_some() => {
                 let (Some(kind), server) = (kind(name), &site.server) else { return Ok(()) };
-                let upgrade = (kind.name == "ws").then(|| websocket::upgrade(request)).transpose()?;
+                let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
                 let stream =
                     Stream::start(server, &self.caller, kind, topics, request, upgrade.as_deref(), batch)?;
                 self.successor = Some(Box::new(stream));

@@ -4,10 +4,10 @@
 use super::super::problem::Problem;
 use super::super::request::Request;
 use super::super::response::push_stream_head;
-use super::super::websocket::{self, Received};
 use super::filter::{passes, Filtered};
 use super::message::{push_event, push_message, text, EVENT};
 use crate::net::connection::{Input, Protocol};
+use crate::net::websocket::{self, Received};
 use crate::operations::{Caller, Ongoing, Server};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
 use hubbub_shared::encoding::{MessageRef, Out};

@@ -1,7 +1,5 @@
 //! WebSocket frames (RFC 6455): the answer to the handshake, frames to a client, and messages from one. Pure.
 
-use super::problem::Problem;
-use super::request::Request;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use sha1::{Digest, Sha1};
 
@@ -13,26 +11,25 @@ const PONG: u8 = 10;
 const IS_LAST: u8 = 0x80;
 const IS_MASKED: u8 = 0x80;
 
-/// The answer to the handshake of a WebSocket.
-pub fn upgrade(request: &Request<'_>) -> Result<Vec<u8>, Problem> {
-    let is_wanted = request.header("upgrade").is_some_and(|text| text.eq_ignore_ascii_case("websocket"));
-    let key = request.header("sec-websocket-key").filter(|_| is_wanted);
-    let key = key.ok_or_else(|| Problem::new(40016, "this address is for WebSockets"))?;
-    let accept = accept_key(key);
-    let head = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: ";
-    Ok(format!("{head}{accept}\r\n\r\n").into_bytes())
-}
-
 /// What proves that the server has understood the handshake.
-fn accept_key(key: &str) -> String {
+pub fn accept_key(key: &str) -> String {
     let hash = Sha1::new().chain_update(key).chain_update("258EAFA5-E914-47DA-95CA-C5AB0DC85B11").finalize();
     BASE64_STANDARD.encode(hash)
 }
 
 /// Appends a message of text. If `write` appends nothing, there is none.
 pub fn push_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    push_message(TEXT, out, write);
+}
+
+/// The same for a message of any bytes.
+pub fn push_binary(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    push_message(BINARY, out, write);
+}
+
+fn push_message(kind: u8, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
-    out.extend_from_slice(&[IS_LAST | TEXT, 0]);
+    out.extend_from_slice(&[IS_LAST | kind, 0]);
     write(out);
     let length = out.len() - at - 2;
     let longer: &[u8] = match length {
