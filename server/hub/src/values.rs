@@ -5,7 +5,7 @@
 use event_listener::Event;
 use hubbub_shared::limits::{Limits, MAX_DELETED_VALUES, MAX_VALUE_BYTES};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -37,9 +37,9 @@ pub struct Values {
 #[derive(Default)]
 struct State {
     all: BTreeMap<Arc<str>, Value>,
-    /// The deletions among them, the oldest first.
-    deleted: BTreeSet<(i64, Arc<str>)>,
-    /// The size of the others.
+    /// The last deletions, in the order in which they came.
+    deleted: VecDeque<(Arc<str>, Value)>,
+    /// The size of all that are not deleted.
     bytes: usize,
     untold: BTreeSet<Arc<str>>,
     unsaved: BTreeSet<Arc<str>>,
@@ -184,20 +184,19 @@ impl State {
             None => Arc::from(key),
         };
         let size = |text: &str| OVERHEAD + key.len() + text.len();
-        match self.all.insert(key.clone(), value.clone()) {
-            Some(Value { text: Some(old), .. }) => self.bytes -= size(&old),
-            Some(Value { at_ms, .. }) => drop(self.deleted.remove(&(at_ms, key.clone()))),
-            None => {}
+        match &value.text {
+            Some(text) => self.bytes += size(text),
+            None => self.deleted.push_back((key.clone(), value.clone())),
         }
-        match value.text {
-            Some(text) => self.bytes += size(&text),
-            None => drop(self.deleted.insert((value.at_ms, key.clone()))),
-        }
+        self.bytes -=
+            self.all.insert(key.clone(), value).and_then(|old| old.text).map_or(0, |old| size(&old));
         if self.deleted.len() > MAX_DELETED_VALUES {
-            let (_, oldest) = self.deleted.pop_first()?;
-            self.all.remove(&oldest);
-            self.heard.remove(&oldest);
-            self.unsaved.insert(oldest);
+            let (oldest, deletion) = self.deleted.pop_front()?;
+            if self.all.get(&oldest) == Some(&deletion) {
+                self.all.remove(&oldest);
+                self.heard.remove(&oldest);
+                self.unsaved.insert(oldest);
+            }
         }
         Some(key)
     }
