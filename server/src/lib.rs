@@ -23,3 +23,4 @@ pub mod services;
 mod start;
 pub mod store;
 pub mod systemd;
+pub mod translate;

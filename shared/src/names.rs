@@ -45,7 +45,7 @@ name_type! {
     ClientName
 }
 name_type! {
-    /// A literal channel: tokens of `A-Z a-z 0-9 _ - + = @ : / ~` separated by `.`; the first token
+    /// A literal channel: tokens of `A-Z a-z 0-9 _ - + = @ : / ~ %` separated by `.`; the first token
     /// may start with `$`, which marks the hub's own channels.
     ChannelName
 }
@@ -237,7 +237,9 @@ const CLASS: [u8; 256] = {
     let mut b = 0;
     while b < 128 {
         let c = b as u8;
-        if c.is_ascii_alphanumeric() || matches!(c, b'_' | b'-' | b'+' | b'=' | b'@' | b':' | b'/' | b'~') {
+        if c.is_ascii_alphanumeric()
+            || matches!(c, b'_' | b'-' | b'+' | b'=' | b'@' | b':' | b'/' | b'~' | b'%')
+        {
             table[b] = BODY;
         }
         b += 1;
@@ -248,6 +250,12 @@ const CLASS: [u8; 256] = {
     table[b'$' as usize] = DOLLAR;
     table
 };
+
+/// Whether a token of a channel name may have this byte.
+#[inline]
+pub fn is_in_token(byte: u8) -> bool {
+    CLASS[byte as usize] == BODY
+}
 
 fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), &'static str> {
     let bytes = name.as_bytes();
@@ -276,7 +284,7 @@ fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), &'static str> {
             }
             BODY | WILD => return Err("* and > are wildcards only as whole tokens"),
             DOLLAR => return Err("$ is allowed only at the start of the hub's own channels"),
-            _ => return Err("a channel name is tokens of A-Z a-z 0-9 _ - + = @ : / ~ separated by dots"),
+            _ => return Err("a channel name is tokens of A-Z a-z 0-9 _ - + = @ : / ~ % separated by dots"),
         }
     }
     if length == 0 {
