@@ -328,6 +328,12 @@ impl ChannelManager {
         self.find(pattern.as_str()).map(|channel| channel.share()).unwrap_or_default()
     }
 
+    /// Whether a client of any server is subscribed to a channel by its name.
+    pub fn is_subscribed(&self, name: &str) -> bool {
+        self.remote.contains_key(name)
+            || self.find(name).is_some_and(|channel| channel.subscriber_count() > 0)
+    }
+
     /// Where the receivers of a channel's messages are listed. `None` if the channel does not exist here and nobody
     /// would receive any.
     pub fn sources(&self, name: &str) -> Option<Vec<Source>> {

@@ -43,6 +43,8 @@ pub struct Client {
     pub pending_commands: AtomicU32,
     /// Whether a command that sends much waits until the client has read what is queued.
     pub awaits_room: AtomicBool,
+    /// Set by each refusal. A protocol that answers pending commands itself looks here whether one has failed.
+    pub was_refused: AtomicBool,
     /// Wakes the connection's task when the hub closes the connection, or when a reply arrives that the task waits
     /// for.
     pub task: AtomicWaker,
@@ -224,6 +226,7 @@ impl Client {
             pending_bytes: AtomicU64::new(0),
             pending_commands: AtomicU32::new(0),
             awaits_room: AtomicBool::new(false),
+            was_refused: AtomicBool::new(false),
             task: AtomicWaker::new(),
             stream,
             first_format,

@@ -355,6 +355,7 @@ impl Hub {
         batch: &mut Batch,
     ) -> bool {
         self.counters.refusals.add(1);
+        client.was_refused.store(true, Ordering::Release);
         self.tell(client, &Out::Error(id, refusal), 0, batch)
     }
 

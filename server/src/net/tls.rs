@@ -34,7 +34,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub struct Tls {
     files: Files,
     /// Whether clients of other machines must use it.
-    is_required: bool,
+    pub is_required: bool,
     /// For new connections, with the certificate's fingerprint. Each connection keeps its own.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
     version: Version,

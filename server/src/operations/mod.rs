@@ -7,6 +7,7 @@ mod clients;
 mod context;
 mod durable;
 mod enforce;
+mod foreign;
 mod groups;
 mod logins;
 mod ongoing;
@@ -20,6 +21,7 @@ mod transfer;
 
 pub use context::{done, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
 pub use durable::Ack;
+pub use foreign::Run;
 pub use logins::Check;
 pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages};

@@ -54,7 +54,7 @@ impl super::Server {
 pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {
     let service = call.command.required("service")?;
     let about = call.command.text("about")?.unwrap_or_default();
-    call.server.services.offer(call.caller.client()?, &service, about.trim())?;
+    call.server.services.offer(call.caller.client()?, &service, about.trim(), None)?;
     let said = format!("serving {}", channel_str(&service)?);
     when_known(call.asker(), Reply::Done(Done { said }))
 }

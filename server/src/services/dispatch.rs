@@ -58,6 +58,7 @@ impl Dispatch {
     pub fn remove_provider(&mut self, name: &str, key: u64) {
         let Some(service) = self.services.get_mut(name) else { return };
         service.providers.retain(|p| p.key != key);
+        service.aliases.remove(&key);
         if let Some(builtin) = builtin(name).filter(|_| service.providers.is_empty()) {
             service.about = builtin.about.to_owned();
         }
@@ -98,9 +99,9 @@ impl Dispatch {
         let (id, pending) = self.pending.add(pending);
         let (deadline, What::Request(request)) = (pending.deadline, &pending.what) else { return };
         match provider {
-            Provider::Client(client) => {
-                let id = format!("{id:x}");
-                let request = Out::Request(&id, &request.service, request.from.as_str(), request.payload());
+            Provider::Client(client, alias) => {
+                let (id, service) = (format!("{id:x}"), alias.as_ref().unwrap_or(&request.service));
+                let request = Out::Request(&id, service, request.from.as_str(), request.payload());
                 hub.tell(&client, &request, 1, batch);
             }
             Provider::Server(server) => {

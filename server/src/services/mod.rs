@@ -114,8 +114,14 @@ impl Default for Services {
 }
 
 impl Services {
-    /// Registers a client as a provider of a service.
-    pub fn offer(&self, client: &Arc<Client>, name: &str, about: &str) -> Result<(), Refusal> {
+    /// Registers a client as a provider of a service. Its requests name the service by `alias`, if it has one.
+    pub fn offer(
+        &self,
+        client: &Arc<Client>,
+        name: &str,
+        about: &str,
+        alias: Option<&str>,
+    ) -> Result<(), Refusal> {
         let name = check_name(name)?;
         if builtin(name).is_some_and(|own| !own.replaceable) {
             let message = format!("{name} is a service of the hub; choose another name");
@@ -149,6 +155,7 @@ impl Services {
         if !service.providers.iter().any(|p| p.key == client.key) {
             service.providers.push(client.clone());
         }
+        service.aliases.extend(alias.map(|alias| (client.key, alias.into())));
         dispatch.note(&name);
         Ok(())
     }
@@ -168,6 +175,11 @@ impl Services {
         }
         dispatch.remove_provider(name, client.key);
         Ok(())
+    }
+
+    /// Whether there is such a service, on any server.
+    pub fn has(&self, name: &str) -> bool {
+        self.dispatch.lock().services.contains_key(name)
     }
 
     /// The services that a client offers.

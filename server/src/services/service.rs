@@ -4,6 +4,7 @@
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
 use hubbub_hub::Client;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ pub(super) struct Service {
     pub about: String,
     /// Clients here that offer it.
     pub providers: Vec<Arc<Client>>,
+    /// What some of them call it, by their keys.
+    pub aliases: BTreeMap<u64, Arc<str>>,
     /// Servers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
     turn: usize,
@@ -23,7 +26,8 @@ pub(super) struct Service {
 
 /// Who handles a request.
 pub(super) enum Provider {
-    Client(Arc<Client>),
+    /// With its alias for the service.
+    Client(Arc<Client>, Option<Arc<str>>),
     Server(Arc<dyn RemoteServer>),
 }
 
@@ -31,7 +35,7 @@ impl Provider {
     /// Its key among clients and servers.
     pub fn key(&self) -> u64 {
         match self {
-            Provider::Client(client) => client.key,
+            Provider::Client(client, _) => client.key,
             Provider::Server(server) => server.key(),
         }
     }
@@ -45,6 +49,7 @@ impl Service {
         Service {
             about: about.to_owned(),
             providers: Vec::new(),
+            aliases: BTreeMap::new(),
             servers: Vec::new(),
             turn: 0,
             requests: 0,
@@ -73,7 +78,8 @@ impl Service {
                 .min_by_key(|server| server.distance())
                 .cloned()
         };
-        here.cloned().map(Provider::Client).or_else(|| there().map(Provider::Server))
+        here.map(|client| Provider::Client(client.clone(), self.aliases.get(&client.key).cloned()))
+            .or_else(|| there().map(Provider::Server))
     }
 
     /// Whether clients offer it, on any server.

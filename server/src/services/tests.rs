@@ -203,7 +203,7 @@ fn a_full_pool_refuses_greedy_callers_and_accepts_others() {
 fn requests_with_a_key_outlive_their_client_for_a_while() {
     let world = World::new();
     let worker = world.client();
-    world.services.offer(&worker, "slow", "").expect("it is free");
+    world.services.offer(&worker, "slow", "", None).expect("it is free");
     let ask = |text: &str, key: &str| {
         let client = world.client();
         world.request_once(&client, "slow", text, Some(key)).expect("it is taken");
@@ -245,7 +245,7 @@ fn the_hub_answers_until_a_client_offers_the_service() {
         (1, "the hub's own")
     );
 
-    world.services.offer(&worker, "test.stand-in", "better").expect("it may be replaced");
+    world.services.offer(&worker, "test.stand-in", "better", None).expect("it may be replaced");
     assert_eq!(
         (world.row("test.stand-in").providers, world.row("test.stand-in").about.as_str()),
         (1, "better")
@@ -272,6 +272,6 @@ fn the_hub_answers_until_a_client_offers_the_service() {
         (5, "the hub's own")
     );
 
-    let refusal = world.services.offer(&client, "factor", "").expect_err("only the hub may offer it");
+    let refusal = world.services.offer(&client, "factor", "", None).expect_err("only the hub may offer it");
     assert_eq!(refusal.code, Code::NotAllowed);
 }
