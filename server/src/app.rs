@@ -11,7 +11,7 @@ use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::order;
-use crate::protocols;
+use crate::protocols::Protocols;
 use crate::queues;
 use crate::reload::Reload;
 use crate::rt;
@@ -56,7 +56,7 @@ pub fn run(config: Config, sockets: Vec<TcpListener>, reload: Reload) -> anyhow:
 }
 
 async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> anyhow::Result<()> {
-    let Started { services, cluster, listener, http, legacy, peer_port, run_dir, .. } = started;
+    let Started { services, cluster, listener, others, peer_port, run_dir, .. } = started;
     let Started { data_dir, database, serving, held, .. } = started;
     let hub = Hub::new(
         &cluster.name,
@@ -114,6 +114,7 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
         watch_stdin(server.clone(), config.drain_deadline)
             .context("cannot wait for the end of standard input")?;
     }
+    let protocols = Protocols::new(&server, &config.web, &data_dir);
     let peer_addr = peer_port.addr;
     let shell = take_part(&server, &writer, &config, peer_port, now)
         .with_context(|| format!("cannot serve other servers on {peer_addr}"))?;
@@ -121,13 +122,9 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
 
     let mut failure = None;
     let within = {
-        let legacy = legacy.into_iter().filter_map(|(name, listener)| {
-            Some((listener, protocols::legacy_port(name, &server, &data_dir)?))
-        });
-        let site = protocols::site(&server, &config.web, &data_dir);
-        let http = http.into_iter().map(|listener| (listener, protocols::http_port(&server, &site)));
-        let client_port = (listener, protocols::client_port(&server, &site));
-        let ports = std::iter::once(client_port).chain(http).chain(legacy);
+        let others =
+            others.into_iter().filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
+        let ports = std::iter::once((listener, protocols.client_port())).chain(others);
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
             joining::linked(&shell, &run_dir, &config.cluster).await;
@@ -212,6 +209,9 @@ fn tell_ready(
             fingerprint:% = fingerprint;
             "TLS on the same port; connect with: hubbub --server tls://{}", on_loopback(addr)
         );
+    }
+    for (name, addr) in &serving.ports {
+        log::info!(protocol = name.as_str(), addr:% = addr; "listening for {} clients", name.to_uppercase());
     }
     for (name, addr) in &serving.legacy {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for clients of the {name} system");

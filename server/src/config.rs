@@ -7,6 +7,7 @@ mod cluster;
 mod legacy;
 mod options;
 mod places;
+mod ports;
 mod sources;
 mod tls;
 mod values;
@@ -98,6 +99,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// How HTTP clients reach the hub.
     pub web: Web,
+    /// Ports that speak one protocol alone, with its name.
+    pub ports: Vec<(&'static str, SocketAddr)>,
     /// Whether channels and messages are kept in a database.
     pub database: bool,
     /// The database that all servers share, if they do.
@@ -250,7 +253,8 @@ impl Stage {
         let listen = self.choose("listen", own, values::listen(own.port()), SocketAddr::to_string);
         let insecure = self.take("insecure", false, values::yes_no, bool::to_string);
         let tls = self.tls();
-        let web = self.web(insecure || tls.is_some());
+        let ports = self.ports(insecure || tls.is_some());
+        let web = self.web();
         let legacy = self.legacy(insecure);
         let allow_shutdown = self.take("allow-shutdown", false, values::yes_no, bool::to_string);
         let until_stdin_ends = self.take("until-stdin-ends", false, values::yes_no, bool::to_string);
@@ -310,6 +314,7 @@ impl Stage {
             insecure,
             tls,
             web,
+            ports,
             database,
             store,
             keep,

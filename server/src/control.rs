@@ -40,6 +40,7 @@ mod tests {
             client_addr: "127.0.0.1:7411".parse().unwrap(),
             peer_addr: None,
             legacy: BTreeMap::from([("blob".into(), "127.0.0.1:9500".parse().unwrap())]),
+            ports: Default::default(),
             tls: None,
         }
     }

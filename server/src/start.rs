@@ -35,10 +35,8 @@ pub struct Started {
     pub services: Arc<Services>,
     /// Where clients connect.
     pub listener: Listener,
-    /// Listeners for HTTP alone.
-    pub http: Vec<Listener>,
-    /// Listeners for clients of older systems, with the systems' names.
-    pub legacy: Vec<(&'static str, Listener)>,
+    /// Listeners for one protocol or one older system, with its name.
+    pub others: Vec<(&'static str, Listener)>,
     /// Where other servers connect.
     pub peer_port: PeerPort,
     /// The run folder, where servers on this machine find each other.
@@ -98,22 +96,25 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         None => None,
         Some(tls) => Some(serve_tls(tls, &mut listener, &name, &data_dir)?),
     };
-    let mut http = Vec::new();
-    for addr in &config.web.listen {
-        let mut other = listen(*addr).with_context(|| format!("cannot listen for HTTP on {addr}"))?;
+    let (mut others, mut ports) = (Vec::new(), BTreeMap::new());
+    for &(protocol, addr) in &config.ports {
+        let mut other = listen(addr)
+            .with_context(|| format!("cannot listen for {} on {addr}", protocol.to_uppercase()))?;
         other.tls.clone_from(&listener.tls);
-        http.push(other);
+        ports
+            .entry(protocol.to_owned())
+            .or_insert(other.addr().context("a listening socket has no address")?);
+        others.push((protocol, other));
     }
     let (peer_port, taken) = bind_choice(&config.peer_listen, PeerPort::bind)
         .with_context(|| format!("cannot listen for other servers on {}", config.peer_listen.value))?;
     tell_other_port("other servers", peer_port.addr, &taken, &running);
-    let mut legacy = Vec::new();
     let mut legacy_addrs = BTreeMap::new();
     for (system, addr) in &config.legacy {
         let listener = listen(*addr).map_err(|error| cannot_listen(system, *addr, error, &running))?;
         let addr = listener.addr().context("a listening socket has no address")?;
         legacy_addrs.insert(system.name.to_owned(), addr);
-        legacy.push((system.name, listener));
+        others.push((system.name, listener));
     }
 
     if let Some(socket) = held.into_inner().first() {
@@ -125,7 +126,8 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();
     let strangers = match client_addr {
         // Behind a proxy, others come from this machine too.
-        _ if legacy_addrs.values().chain([&client_addr]).chain(&config.web.listen).all(is_local)
+        _ if legacy_addrs.values().chain([&client_addr]).all(is_local)
+            && config.ports.iter().all(|(_, addr)| is_local(addr))
             && !config.web.is_public() =>
         {
             Strangers::MayAll
@@ -146,6 +148,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         client_addr,
         peer_addr: Some(peer_port.addr),
         legacy: legacy_addrs,
+        ports,
         tls: certificate,
     };
     let run = RunFile {
@@ -158,19 +161,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let registered = run_dir.register(&run, &guard).with_context(context)?;
     let held = Held { _registered: registered, pid_file };
     drop(guard);
-    Ok(Started {
-        cluster,
-        services,
-        listener,
-        http,
-        legacy,
-        peer_port,
-        run_dir,
-        data_dir,
-        database,
-        serving,
-        held,
-    })
+    Ok(Started { cluster, services, listener, others, peer_port, run_dir, data_dir, database, serving, held })
 }
 
 /// Has a listener speak TLS too. Returns the file with the certificate.
@@ -338,6 +329,7 @@ mod tests {
                 client_addr: "127.0.0.1:7411".parse().unwrap(),
                 peer_addr: None,
                 legacy: BTreeMap::new(),
+                ports: Default::default(),
                 tls: None,
             },
             data_dir: Path::new("/data").join(name),

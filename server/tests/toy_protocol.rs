@@ -12,7 +12,7 @@ use hubbub_server::net::connection::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
 use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::{Caller, Messages, Server};
-use hubbub_server::protocols;
+use hubbub_server::protocols::Protocols;
 use hubbub_server::services::Services;
 use hubbub_shared::encoding::{Out, Payload};
 use hubbub_shared::limits::Limits;
@@ -113,7 +113,7 @@ fn serve() -> [SocketAddr; 2] {
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), observers));
     let writer = Writer::start(hub.clone());
     let server = Arc::new(Server::new(hub, services, cluster, None));
-    let native = protocols::client_port(&server, &protocols::site(&server, &Web::default(), Path::new("")));
+    let native = Protocols::new(&server, &Web::default(), Path::new("")).client_port();
     let toy = Port {
         format: &NETSTRINGS,
         detect: Vec::new(),

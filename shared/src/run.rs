@@ -31,6 +31,9 @@ pub struct Serving {
     /// The listeners of older systems, by name.
     #[serde(rename = "doors")]
     pub legacy: BTreeMap<String, SocketAddr>,
+    /// The first port of each protocol that has ports of its own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, SocketAddr>,
     /// The file with the certificate for clients that connect over TLS, if they may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<PathBuf>,
@@ -118,6 +121,7 @@ mod tests {
                 client_addr: SocketAddr::from(([127, 0, 0, 1], 7411)),
                 peer_addr: Some(SocketAddr::from(([127, 0, 0, 1], 7412))),
                 legacy: BTreeMap::new(),
+                ports: Default::default(),
                 tls: None,
             },
             data_dir: "/d".into(),

@@ -243,6 +243,7 @@ mod tests {
                 client_addr: "127.0.0.1:7411".parse().unwrap(),
                 peer_addr: Some("127.0.0.1:7412".parse().unwrap()),
                 legacy: Default::default(),
+                ports: Default::default(),
                 tls: None,
             },
             data_dir: "/d".into(),

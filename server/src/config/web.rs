@@ -1,16 +1,14 @@
-//! The options for HTTP: further ports, the address for the outside, and which web pages may use the hub. Called by the
+//! The options for HTTP: the address for the outside, and which web pages may use the hub. Called by the
 //! parent module; opens nothing.
 
 use super::values::{self, Parsed};
-use super::{beyond, Stage};
+use super::Stage;
 use hubbub_shared::names::quote;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 /// How browsers and other HTTP clients reach the hub, besides its client port.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Web {
-    /// Ports that speak HTTP alone.
-    pub listen: Vec<SocketAddr>,
     /// The hub's address for the outside, without a slash at the end.
     pub base_url: Option<String>,
     /// Pages of these origins may use the hub; `*` means all.
@@ -32,13 +30,7 @@ impl Web {
 }
 
 impl Stage {
-    /// `is_safe` says whether other machines may connect: over TLS, or because the network is trusted.
-    pub(super) fn web(&mut self, is_safe: bool) -> Web {
-        let show = |list: &[String]| if list.is_empty() { "none".to_owned() } else { list.join(",") };
-        let addrs = |text: &str| list(text).map(values::listen(80)).collect();
-        let listen: Vec<SocketAddr> = self.take("http", Vec::new(), addrs, |addrs| {
-            show(&addrs.iter().map(SocketAddr::to_string).collect::<Vec<_>>())
-        });
+    pub(super) fn web(&mut self) -> Web {
         let base_url = self.take(
             "base-url",
             None,
@@ -49,17 +41,19 @@ impl Stage {
             list(text).map(|one| if one == "*" { Ok(one.to_owned()) } else { origin(one) }).collect()
         };
         let allow_origin = self.take("allow-origin", Vec::new(), origins, |all: &Vec<String>| show(all));
-        if let Some(addr) = listen.iter().find(|addr| beyond(**addr) && !is_safe) {
-            let why =
-                format!("{addr} can be reached from other machines: add --tls self-signed, or --insecure");
-            self.refuse("http", why);
-        }
         let files = self.take("files", 1 << 30, values::bytes(0..=1 << 50), values::show_bytes);
-        Web { listen, base_url, allow_origin, files }
+        Web { base_url, allow_origin, files }
     }
 }
 
-fn list(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn show(list: &[impl ToString]) -> String {
+    match list {
+        [] => "none".to_owned(),
+        list => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+    }
+}
+
+pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|one| !one.is_empty() && *one != "none")
 }
 

@@ -11,43 +11,56 @@ use crate::operations::Server;
 use http::{Files, Http, Site};
 use hubbub_hub::{format, Format};
 use legacy::{blob, fleet, persistent, points};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The client port: the native protocol, unless the first bytes show another one.
-pub fn client_port(server: &Arc<Server>, site: &Arc<Site>) -> Port {
-    let (persistent, native, site) = (server.clone(), server.clone(), site.clone());
-    Port {
-        format: &format::UNDECIDED,
-        detect: vec![
-            Box::new(move |client, bytes| http::detect(&site, client, bytes)),
-            Box::new(move |client, bytes| persistent::detect(&persistent, client, bytes)),
-        ],
-        start: admitted(
-            server,
-            Box::new(move |client, batch| Box::new(native::Session::new(&native, client, batch.now))),
-        ),
+/// What the connections of each protocol share.
+pub struct Protocols {
+    server: Arc<Server>,
+    data_dir: PathBuf,
+    site: Arc<Site>,
+}
+
+impl Protocols {
+    /// The protocols of a server. Their files go to the data folder.
+    pub fn new(server: &Arc<Server>, web: &Web, data_dir: &Path) -> Protocols {
+        let files = (web.files > 0).then(|| Files::new(data_dir.join("files"), web.files as u64).into());
+        let sockets = Vec::new();
+        let site = Site { server: server.clone(), web: web.clone(), files, lines: native(server), sockets };
+        Protocols { server: server.clone(), data_dir: data_dir.to_owned(), site: site.into() }
+    }
+
+    /// The client port: the native protocol, unless the first bytes show another one.
+    pub fn client_port(&self) -> Port {
+        let (server, site) = (self.server.clone(), self.site.clone());
+        Port {
+            format: &format::UNDECIDED,
+            detect: vec![
+                Box::new(move |client, bytes| http::detect(&site, client, bytes)),
+                Box::new(move |client, bytes| persistent::detect(&server, client, bytes)),
+            ],
+            start: admitted(&self.server, native(&self.server)),
+        }
+    }
+
+    /// The port of one protocol, or of an older system, by its name.
+    pub fn port(&self, name: &str) -> Option<Port> {
+        let site = self.site.clone();
+        let (format, start): (&'static Format, Start) = match name {
+            "http" => (&http::RESPONSES, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
+            _ => return legacy_port(name, &self.server, &self.data_dir),
+        };
+        Some(Port { format, detect: Vec::new(), start: admitted(&self.server, start) })
     }
 }
 
-/// A port for HTTP alone.
-pub fn http_port(server: &Arc<Server>, site: &Arc<Site>) -> Port {
-    let site = site.clone();
-    let start: Start = Box::new(move |client, _| Box::new(Http::new(&site, client)));
-    Port { format: &http::RESPONSES, detect: Vec::new(), start: admitted(server, start) }
-}
-
-/// What all HTTP connections share. Files of messages go to the data folder.
-pub fn site(server: &Arc<Server>, web: &Web, data_dir: &Path) -> Arc<Site> {
-    let native = server.clone();
-    let lines: Start =
-        Box::new(move |client, batch| Box::new(native::Session::new(&native, client, batch.now)));
-    let files = (web.files > 0).then(|| Files::new(data_dir.join("files"), web.files as u64).into());
-    Arc::new(Site { server: server.clone(), web: web.clone(), files, lines, sockets: Vec::new() })
+fn native(server: &Arc<Server>) -> Start {
+    let server = server.clone();
+    Box::new(move |client, batch| Box::new(native::Session::new(&server, client, batch.now)))
 }
 
 /// The port of an older system, by its name. Its files go to the data folder.
-pub fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
+fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
     let (shared, data_dir) = (server.clone(), data_dir.to_owned());
     let (format, start): (&'static Format, Start) = match name {
         "blob" => (&blob::FRAMED, Box::new(move |client, _| Box::new(blob::Blob::new(&shared, client)))),
