@@ -160,7 +160,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             // Check the length first. It costs more to find out whether the format writes the payload unchanged.
             let received = self.publisher.received.filter(|r| r.may_share(message.payload.raw().len()));
             let shared = received.zip(form.format.verbatim).and_then(|(received, verbatim)| {
-                let payload = (verbatim.payload)(message.payload)?;
+                let payload = (verbatim.payload)(&message)?;
                 Some((verbatim, payload, received.share(payload)?))
             });
             match shared {

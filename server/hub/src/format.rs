@@ -1,7 +1,7 @@
 //! How clients are written to. Each protocol has its own format. The hub encodes a message once for all subscribers
 //! with the same format.
 
-use hubbub_shared::encoding::{Encoding, MessageRef, Out, Payload};
+use hubbub_shared::encoding::{Encoding, MessageRef, Out};
 
 /// How the clients of one protocol are written to. Each protocol defines one as a static; two formats are equal if
 /// they are the same static.
@@ -27,7 +27,7 @@ pub struct Format {
 #[derive(Clone, Copy)]
 pub struct Verbatim {
     /// The payload as a message contains it, if that is a slice of the original.
-    pub payload: for<'a> fn(Payload<'a>) -> Option<&'a str>,
+    pub payload: for<'a> fn(&MessageRef<'a>) -> Option<&'a str>,
     /// Appends the message without its payload, and returns the offset at which the payload belongs.
     pub around: fn(&MessageRef<'_>, u64, &str, &mut Vec<u8>) -> usize,
 }
@@ -67,7 +67,7 @@ macro_rules! native {
             message: |message, _, out| Encoding::$encoding.push_message(message, out),
             push: |what, out| Encoding::$encoding.push(what, out),
             verbatim: Some(Verbatim {
-                payload: |payload| Encoding::$encoding.verbatim(payload),
+                payload: |message| Encoding::$encoding.verbatim(message.payload),
                 around: |message, _, payload, out| Encoding::$encoding.push_around(message, payload, out),
             }),
             takes_messages: true,
