@@ -26,7 +26,7 @@ use hubbub_hub::{memory, Batch, Hub, Now, SysEvent};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -115,6 +115,7 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
             .context("cannot wait for the end of standard input")?;
     }
     let protocols = Protocols::new(&server, &config.web, &data_dir);
+    protocols.start(&writer, |name| serving.ports.get(name).map(|bound| reached(&config, *bound)));
     let peer_addr = peer_port.addr;
     let shell = take_part(&server, &writer, &config, peer_port, now)
         .with_context(|| format!("cannot serve other servers on {peer_addr}"))?;
@@ -161,6 +162,9 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
     systemd::tell(&[NotifyState::Stopping]);
     let deadline = Instant::now() + within;
     shell.drain();
+    let mut batch = Batch::new(Now::read());
+    protocols.drain(&mut batch);
+    writer.finish(batch).await;
     drain(&server, &writer, deadline).await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
@@ -236,8 +240,7 @@ fn take_part(
     now: Now,
 ) -> io::Result<Arc<Shell>> {
     let cluster = &server.cluster;
-    let towards = config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ANYWHERE);
-    let reached = |bound| advertised(bound, Some(towards));
+    let reached = |bound| reached(config, bound);
     let client_addr = cluster.client_addr().map_or(peer_port.addr, reached);
     let peer_addr = reached(peer_port.addr);
     cluster.serves_at(client_addr, Some(peer_addr));
@@ -256,6 +259,11 @@ fn take_part(
     let setup =
         Setup { me, cluster: config.cluster.name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
     Shell::start(writer, cluster, setup, now)
+}
+
+/// The address at which others reach a socket.
+fn reached(config: &Config, bound: SocketAddr) -> SocketAddr {
+    advertised(bound, Some(config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ANYWHERE)))
 }
 
 async fn drain_wanted(server: &Server) -> Duration {

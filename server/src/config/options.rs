@@ -95,6 +95,8 @@ options! {
         "Accept clients from other machines without authentication. For trusted networks only";
     "http" "ADDR" ["none"] (many)
         "A further port for browsers and other HTTP clients, such as 0.0.0.0:80; the client port speaks HTTP too";
+    "nats" "ADDR" ["none"] (many)
+        "A port for NATS clients, such as 127.0.0.1:4222";
     "base-url" "URL" ["none"]
         "The address at which browsers and phones reach this server, such as https://hub.example.org";
     "allow-origin" "URL" ["none"] (many)

@@ -4,13 +4,16 @@
 pub mod http;
 pub mod legacy;
 pub mod native;
+pub mod nats;
 
 use crate::config::Web;
 use crate::net::listener::{Detect, Port, Start};
+use crate::net::writer::Writer;
 use crate::operations::Server;
 use http::{Files, Http, Site};
-use hubbub_hub::{format, Format};
+use hubbub_hub::{format, Batch, Format};
 use legacy::{blob, fleet, persistent, points};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +22,7 @@ pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
     site: Arc<Site>,
+    nats: Arc<nats::Nats>,
 }
 
 impl Protocols {
@@ -27,7 +31,22 @@ impl Protocols {
         let files = (web.files > 0).then(|| Files::new(data_dir.join("files"), web.files as u64).into());
         let sockets = Vec::new();
         let site = Site { server: server.clone(), web: web.clone(), files, lines: native(server), sockets };
-        Protocols { server: server.clone(), data_dir: data_dir.to_owned(), site: site.into() }
+        Protocols {
+            server: server.clone(),
+            data_dir: data_dir.to_owned(),
+            site: site.into(),
+            nats: nats::Nats::new(server),
+        }
+    }
+
+    /// Starts their tasks. `addr_of` says where clients reach the port of a protocol.
+    pub fn start(&self, writer: &Arc<Writer>, addr_of: impl Fn(&str) -> Option<SocketAddr>) {
+        self.nats.start(addr_of("nats"), writer);
+    }
+
+    /// The server is about to send its clients away.
+    pub fn drain(&self, batch: &mut Batch) {
+        self.nats.tell_all(batch);
     }
 
     /// The client port: the native protocol, unless the first bytes show another one.
@@ -48,6 +67,7 @@ impl Protocols {
         let site = self.site.clone();
         let (format, start): (&'static Format, Start) = match name {
             "http" => (&http::RESPONSES, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
+            "nats" => (&nats::FORMAT, nats::start(&self.nats)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };
         Some(Port { format, detect: Vec::new(), start: admitted(&self.server, start) })

@@ -1,0 +1,109 @@
+//! One subscription of a NATS client, which counts its messages, and the format in which the hub writes to such clients.
+
+use super::services::{Waiting, RESPOND};
+use super::write::{push_around, push_closing, push_error, push_message, push_own, violation};
+use crate::translate::SUBJECTS;
+use hubbub_hub::format::Verbatim;
+use hubbub_hub::{Batch, Client, Format, Handler, Take};
+use hubbub_shared::encoding::{MessageRef, Out, Payload};
+use hubbub_shared::names::Pattern;
+use hubbub_shared::reply::Reply;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+
+/// How NATS clients are written to. The number is twice the subscription's id, and one more if the client knows headers.
+pub static FORMAT: Format = Format {
+    message: |message, number, out| {
+        push_message(message, itoa::Buffer::new().format(number / 2), number % 2 == 1, out)
+    },
+    verbatim: Some(Verbatim {
+        payload: |message| match (message.payload, message.headers) {
+            (Payload::Text(text), None) => Some(text),
+            _ => None,
+        },
+        around: |message, number, payload, out| {
+            push_around(message, itoa::Buffer::new().format(number / 2), payload, out)
+        },
+    }),
+    ..Format::replies_only("nats", push)
+};
+
+fn push(what: &Out<'_>, out: &mut Vec<u8>) {
+    let waiting = |id| serde_json::from_str::<Waiting>(id).into_iter();
+    match *what {
+        Out::Request(id, address, _, payload) => {
+            push_own(&format!("{address} {RESPOND}{id}"), "", payload, out)
+        }
+        Out::Answered(Some(id), _, payload) => waiting(id).for_each(|one| one.push(Ok(payload), out)),
+        Out::Ok(Some(id), Reply::Services(list)) => {
+            waiting(id).for_each(|one| one.push_services(&list.services, out))
+        }
+        Out::Error(Some(id), refusal) => waiting(id).for_each(|one| one.push(Err(refusal), out)),
+        Out::Error(None, refusal) => push_error(&violation("Publish", "a kept channel", Some(refusal)), out),
+        Out::Closed(pattern) => push_error(&violation("Subscription", &SUBJECTS.name(pattern), None), out),
+        Out::Closing(why, ..) => push_closing(why, out),
+        _ => {}
+    }
+}
+
+/// A subscription.
+pub struct Sub {
+    /// Whose it is.
+    pub client: Arc<Client>,
+    /// The client's id for it: any word, but usually a number.
+    pub sid: Arc<str>,
+    /// The same as a number, if it is one.
+    pub numeric: Option<u32>,
+    /// What the hub knows it by.
+    pub number: u64,
+    /// What it is subscribed to.
+    pub pattern: Pattern,
+    /// Whether it is in a queue group and has no wildcards, like the endpoint of a service.
+    pub may_be_endpoint: bool,
+    /// Whether the client knows headers.
+    pub takes_headers: bool,
+    /// Messages so far.
+    pub count: AtomicU64,
+    /// It ends after so many.
+    pub most: AtomicU64,
+    /// Tells the connection that one of its subscriptions has had them.
+    pub has_ended: Arc<AtomicBool>,
+}
+
+impl Sub {
+    /// Counts messages. Returns how many of them it still wants.
+    #[inline]
+    pub fn admit(&self, messages: usize) -> usize {
+        let before = self.count.fetch_add(messages as u64, Ordering::Relaxed);
+        let left = self.most.load(Ordering::Relaxed).saturating_sub(before);
+        if left <= messages as u64 {
+            self.has_ended.store(true, Ordering::Release);
+            self.client.task.wake();
+        }
+        left.min(messages as u64) as usize
+    }
+}
+
+impl Handler for Sub {
+    fn take<'a>(
+        &self,
+        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        _: Option<u64>,
+        batch: &mut Batch,
+    ) -> Take {
+        let count = self.admit(messages.len());
+        if let Some(sid) = self.numeric {
+            return Take::First(count, 2 * u64::from(sid) + u64::from(self.takes_headers));
+        }
+        batch.write(&self.client, count as u64, |out| {
+            messages
+                .take(count)
+                .for_each(|message| push_message(&message, &self.sid, self.takes_headers, out));
+        });
+        Take::Queued
+    }
+
+    fn wants_more(&self) -> bool {
+        self.count.load(Ordering::Relaxed) < self.most.load(Ordering::Relaxed)
+    }
+}

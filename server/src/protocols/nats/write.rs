@@ -1,0 +1,109 @@
+//! Writes messages and errors for NATS clients. Pure.
+
+use super::read::STATUS;
+use crate::translate::{publishers_name, unpack, SUBJECTS};
+use hubbub_shared::encoding::{MessageRef, Payload};
+use hubbub_shared::refusal::{Code, Refusal};
+
+/// The headers of the reply to a request that nobody has received.
+pub const NO_RESPONDERS: &str = "NATS/1.0 503\r\n\r\n";
+
+/// Appends a message. A client that does not know headers gets none.
+#[inline]
+pub fn push_message(message: &MessageRef<'_>, sid: &str, takes_headers: bool, out: &mut Vec<u8>) {
+    let (mut status, mut lines) = (String::new(), String::new());
+    let payload = unpack(message.payload, message.headers, |name, value| match publishers_name(name) {
+        _ if !takes_headers => {}
+        Some(name)
+            if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':') =>
+        {
+            lines.extend([name, ": ", &one_line(value), "\r\n"]);
+        }
+        None if name == STATUS && is_status(value) => status = format!(" {}", one_line(value)),
+        _ => {}
+    });
+    if !status.is_empty() || !lines.is_empty() {
+        lines = format!("NATS/1.0{status}\r\n{lines}\r\n");
+    }
+    push_head(|out| push_address(message, sid, out), &lines, payload.len(), out);
+    out.extend_from_slice(&payload);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Libraries fail on a status that does not begin with a code.
+fn is_status(text: &str) -> bool {
+    text.split(' ')
+        .next()
+        .and_then(|code| code.parse().ok())
+        .is_some_and(|code: u16| (100..1000).contains(&code))
+}
+
+/// Appends a message without headers, and returns where its payload belongs.
+pub fn push_around(message: &MessageRef<'_>, sid: &str, payload: &str, out: &mut Vec<u8>) -> usize {
+    push_head(|out| push_address(message, sid, out), "", payload.len(), out);
+    out.extend_from_slice(b"\r\n");
+    out.len() - 2
+}
+
+/// Appends a message of the hub itself. The address is `SUBJECT ID`, and perhaps a subject for the reply.
+pub fn push_own(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+    let payload = crate::translate::text(payload);
+    push_head(|out| out.extend_from_slice(address.as_bytes()), headers, payload.len(), out);
+    out.extend_from_slice(payload.as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+#[inline]
+fn push_address(message: &MessageRef<'_>, sid: &str, out: &mut Vec<u8>) {
+    SUBJECTS.push(message.channel, out);
+    out.push(b' ');
+    out.extend_from_slice(sid.as_bytes());
+    if let Some(reply) = message.reply {
+        out.push(b' ');
+        SUBJECTS.push(reply.trim_start_matches('#'), out);
+    }
+}
+
+#[inline]
+fn push_head(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload: usize, out: &mut Vec<u8>) {
+    out.extend((!headers.is_empty()).then_some(b'H'));
+    out.extend_from_slice(b"MSG ");
+    address(out);
+    for length in (!headers.is_empty()).then_some(headers.len()).into_iter().chain([headers.len() + payload])
+    {
+        out.push(b' ');
+        out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+    }
+    out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(headers.as_bytes());
+}
+
+/// A text without line ends.
+pub fn one_line(text: &str) -> String {
+    text.replace(['\r', '\n'], " ")
+}
+
+/// Appends an error.
+pub fn push_error(text: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("-ERR '{}'\r\n", one_line(text)).as_bytes());
+}
+
+/// The error for a `Publish` or a `Subscription` that was refused. Libraries close the connection for good after any
+/// error but this one, so it is used for all reasons.
+pub fn violation(what: &str, subject: &str, why: Option<&Refusal>) -> String {
+    let why =
+        why.filter(|why| why.code != Code::NotAllowed).map(|why| format!(" ({why})")).unwrap_or_default();
+    format!("Permissions Violation for {what} to \"{subject}\"{why}")
+}
+
+/// Appends why the connection ends. Where a client should come back, nothing is said: it would take an error as final.
+pub fn push_closing(why: &Refusal, out: &mut Vec<u8>) {
+    let text = match why.code {
+        Code::BadCommand => &why.message,
+        Code::NotAllowed | Code::RateLimited => "Authorization Violation",
+        Code::Timeout => "Stale Connection",
+        Code::TooMany => "maximum connections exceeded",
+        _ => return,
+    };
+    push_error(text, out);
+}
