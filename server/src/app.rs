@@ -378,10 +378,7 @@ async fn go_on_after_disk(store: Arc<Store>, writer: Arc<Writer>) {
     while let Some(results) = store.results().await {
         let mut batch = Batch::new(Now::read());
         for then in results {
-            if batch.is_long() {
-                writer.finish(std::mem::replace(&mut batch, Batch::new(Now::read()))).await;
-                rt::turn_of_long_work().await;
-            }
+            writer.pace(&mut batch).await;
             then(&writer.hub, &mut batch);
         }
         writer.finish(batch).await;
@@ -406,10 +403,7 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
             stamp = server.access.stamp(None);
             for client in server.hub.clients.all() {
                 server.enforce(&client, &mut batch);
-                if batch.is_long() {
-                    writer.finish(std::mem::replace(&mut batch, Batch::new(Now::read()))).await;
-                    rt::turn_of_long_work().await;
-                }
+                writer.pace(&mut batch).await;
             }
         }
         writer.finish(batch).await;

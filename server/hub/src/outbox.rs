@@ -242,6 +242,13 @@ impl Outbox {
         push
     }
 
+    /// Closes the queue as if it had exceeded its limit, because too much waits for the client elsewhere.
+    pub fn overflow(&self) -> Push {
+        let mut queue = self.queue.lock();
+        let more = queue.max + 1;
+        queue.admit(more, 0, &mut false)
+    }
+
     /// Closes the queue after a last message. `drop_queued` first drops everything that no writer has taken. That
     /// part starts at a message boundary, so the client can still read the last message.
     pub fn close(&self, drop_queued: bool, last: impl FnOnce(&mut Vec<u8>)) -> Push {

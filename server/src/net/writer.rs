@@ -148,6 +148,14 @@ impl Writer {
         self.hand_over(batch).written(self).await;
     }
 
+    /// If a batch is long, finishes it, lets others have their turn, and begins the next one.
+    pub async fn pace(&self, batch: &mut Batch) {
+        if batch.is_long() {
+            self.finish(std::mem::replace(batch, Batch::new(Now::read()))).await;
+            rt::turn_of_long_work().await;
+        }
+    }
+
     /// Writes at the end of each turn, forever. The executor runs tasks in the order in which they were woken. So
     /// this one runs after all tasks that were ready when the first batch woke it.
     async fn write_at_end_of_turn(self: Arc<Self>, queue: usize) {

@@ -94,6 +94,10 @@ impl Connect {
     fn run(&mut self, batch: &mut Batch) {
         let ran = self.inner.on_data(batch, Input::Lent(&self.waiting));
         self.waiting.drain(..ran);
+        if let Some(next) = self.inner.successor() {
+            self.inner = next;
+            return self.run(batch);
+        }
         let has_stopped =
             self.is_lines || batch.is_long() || self.inner.is_blocked() || self.inner.has_work();
         self.has_commands = has_stopped && !self.waiting.is_empty();
