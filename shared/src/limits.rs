@@ -98,6 +98,11 @@ pub const MAX_VALUE_BYTES: usize = 256 << 20;
 /// Deletions of those that servers remember, so that one that was away does not bring them back. A guess; the oldest are
 /// forgotten.
 pub const MAX_DELETED_VALUES: usize = 50_000;
+/// Messages that are stored for an MQTT session while its client is away; they may have as many bytes as a client's queue.
+/// Ten times mosquitto's default. Newer ones are dropped.
+pub const MAX_SESSION_MESSAGES: usize = 10_000;
+/// Seconds for which an MQTT session outlives its connection, at the most. As long as a group is remembered.
+pub const MAX_SESSION_EXPIRY_S: u32 = QUEUE_LIVES.as_secs() as u32;
 /// Bytes queued to another server, not counting the snapshot at the start. A guess at what a burst leaves within a
 /// second on a fast network (twice the longest frame of a client, if that is more). Over it: the link is closed and
 /// opened again, and lost messages show as gaps in `seq`.

@@ -95,6 +95,8 @@ options! {
         "Accept clients from other machines without authentication. For trusted networks only";
     "http" "ADDR" ["none"] (many)
         "A further port for browsers and other HTTP clients, such as 0.0.0.0:80; the client port speaks HTTP too";
+    "mqtt" "ADDR" ["none"] (many)
+        "A further port for MQTT clients, such as 127.0.0.1:1883; the client port speaks MQTT too";
     "nats" "ADDR" ["none"] (many)
         "A port for NATS clients, such as 127.0.0.1:4222";
     "base-url" "URL" ["none"]

@@ -5,7 +5,7 @@ use super::{beyond, values, Stage};
 use std::net::SocketAddr;
 
 /// Each protocol's option, and its usual port.
-const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("nats", 4222)];
+const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("mqtt", 1883), ("nats", 4222)];
 
 impl Stage {
     /// `is_safe` says whether other machines may connect: over TLS, or because the network is trusted.

@@ -124,6 +124,7 @@ fn every_option_reports_errors_from_each_source() {
         ("until-stdin-ends", "maybe"),
         ("insecure", "perhaps"),
         ("http", "nowhere"),
+        ("mqtt", "nowhere"),
         ("nats", "nowhere"),
         ("base-url", "hub"),
         ("allow-origin", "status"),

@@ -3,6 +3,7 @@
 
 pub mod http;
 pub mod legacy;
+pub mod mqtt;
 pub mod native;
 pub mod nats;
 
@@ -22,6 +23,7 @@ pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
     site: Arc<Site>,
+    mqtt: Arc<mqtt::Mqtt>,
     nats: Arc<nats::Nats>,
 }
 
@@ -29,23 +31,27 @@ impl Protocols {
     /// The protocols of a server. Their files go to the data folder.
     pub fn new(server: &Arc<Server>, web: &Web, data_dir: &Path) -> Protocols {
         let files = (web.files > 0).then(|| Files::new(data_dir.join("files"), web.files as u64).into());
-        let sockets = Vec::new();
+        let mqtt = mqtt::Mqtt::new(server);
+        let sockets = vec![("mqtt", mqtt::start(&mqtt, true))];
         let site = Site { server: server.clone(), web: web.clone(), files, lines: native(server), sockets };
         Protocols {
             server: server.clone(),
             data_dir: data_dir.to_owned(),
             site: site.into(),
+            mqtt,
             nats: nats::Nats::new(server),
         }
     }
 
     /// Starts their tasks. `addr_of` says where clients reach the port of a protocol.
     pub fn start(&self, writer: &Arc<Writer>, addr_of: impl Fn(&str) -> Option<SocketAddr>) {
+        self.mqtt.start(writer);
         self.nats.start(addr_of("nats"), writer);
     }
 
     /// The server is about to send its clients away.
     pub fn drain(&self, batch: &mut Batch) {
+        self.mqtt.hand_over(batch);
         self.nats.tell_all(batch);
     }
 
@@ -55,6 +61,7 @@ impl Protocols {
         Port {
             format: &format::UNDECIDED,
             detect: vec![
+                mqtt::detect(&self.mqtt),
                 Box::new(move |client, bytes| http::detect(&site, client, bytes)),
                 Box::new(move |client, bytes| persistent::detect(&server, client, bytes)),
             ],
@@ -67,6 +74,7 @@ impl Protocols {
         let site = self.site.clone();
         let (format, start): (&'static Format, Start) = match name {
             "http" => (&http::RESPONSES, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
+            "mqtt" => (&mqtt::UNDECIDED, mqtt::start(&self.mqtt, false)),
             "nats" => (&nats::FORMAT, nats::start(&self.nats)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };

@@ -1,0 +1,472 @@
+//! A client after its `CONNECT`: runs its packets, and answers them in order. The answers wait until what they promise is
+//! true: on disk, and known to the other servers.
+
+use super::filter::{Filter, KEEPS_RETAIN, NO_LOCAL};
+use super::message;
+use super::packet::reason::*;
+use super::packet::*;
+use super::read::{self, check_topic, Connect, Message, Packet};
+use super::record;
+use super::retained::Scan;
+use super::session::Session;
+use super::sessions::Mqtt;
+use super::write::Wire;
+use crate::net::connection::{Input, Protocol, LONG_UNIT};
+use crate::operations::{Caller, Run, Server};
+use crate::translate::TOPICS;
+use hubbub_hub::{Batch, Client, Farewell, Published};
+use hubbub_shared::limits::{MAX_CHANNEL_BYTES, MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
+use hubbub_shared::refusal::{Code, Refusal};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Topic aliases of one client. A guess; mosquitto allows 10.
+pub const MAX_ALIASES: u8 = 64;
+
+/// One client.
+pub struct Connection {
+    mqtt: Arc<Mqtt>,
+    client: Arc<Client>,
+    caller: Caller,
+    session: Arc<Session>,
+    wire: Wire,
+    /// Options that all its subscriptions have.
+    options: u8,
+    keep_alive_s: u16,
+    last_sign: Instant,
+    aliases: BTreeMap<u32, Box<str>>,
+    scans: VecDeque<Scan>,
+    /// Answers that are not sent yet.
+    answers: Vec<Answer>,
+    /// Whether they wait until nothing is pending. No packets are read meanwhile.
+    waits: bool,
+    /// Whether the record of its session must be stored.
+    has_changed: bool,
+    sends_long_units: bool,
+    /// Whether it has sent `DISCONNECT`.
+    has_left: bool,
+}
+
+enum Answer {
+    /// To a message that the hub has not answered yet: which packet, and its id.
+    Open(u8, u16),
+    /// The same with a reason code.
+    Ack(u8, u16, u8),
+    /// To `SUBSCRIBE` or `UNSUBSCRIBE`, with a reason code for each filter.
+    Filters(u8, u16, Box<[u8]>),
+    Pong,
+}
+
+/// Ends a connection with these last words.
+pub fn close(
+    mqtt: &Mqtt,
+    client: &Arc<Client>,
+    Failure(reason, why): Failure,
+    words: Vec<u8>,
+    batch: &mut Batch,
+) {
+    let code = match reason {
+        NOT_AUTHORIZED => Code::NotAllowed,
+        TOO_LARGE => Code::TooLarge,
+        QUOTA_EXCEEDED => Code::TooMany,
+        UNSPECIFIED => Code::Storage,
+        _ => Code::BadCommand,
+    };
+    client.set_last_words(words.into());
+    mqtt.server.hub.close(client, Farewell::Sent(Refusal::new(code, why)), batch);
+}
+
+/// Consecutive messages to one topic, and the answers that they want.
+struct Messages<'b> {
+    run: Run<'b>,
+    acks: Vec<(u8, u16)>,
+}
+
+impl Connection {
+    /// A client that has its session.
+    pub fn new(
+        mqtt: &Arc<Mqtt>,
+        client: &Arc<Client>,
+        session: Arc<Session>,
+        wire: Wire,
+        connect: &Connect<'_>,
+        now: Instant,
+    ) -> Connection {
+        Connection {
+            mqtt: mqtt.clone(),
+            client: client.clone(),
+            caller: Caller::new(client.clone()),
+            session,
+            wire,
+            options: if connect.is_bridge { NO_LOCAL | KEEPS_RETAIN } else { 0 },
+            keep_alive_s: connect.keep_alive_s,
+            last_sign: now,
+            aliases: BTreeMap::new(),
+            scans: VecDeque::new(),
+            answers: Vec::new(),
+            waits: false,
+            has_changed: false,
+            sends_long_units: false,
+            has_left: false,
+        }
+    }
+
+    /// Runs packets. Returns true if it has stopped so that they are answered first.
+    #[inline]
+    fn read<'b>(
+        &mut self,
+        unread: &mut &'b [u8],
+        messages: &mut Messages<'b>,
+        server: &Server,
+        batch: &mut Batch,
+    ) -> Result<bool, Failure> {
+        while !batch.is_long() && !self.has_left {
+            if self.client.pending_commands.load(Ordering::Acquire) >= MAX_OPEN_QUESTIONS {
+                return Ok(true);
+            }
+            let Some((packet, length)) = read::read(unread, self.wire.is_v5, server.hub.limits.max_frame)?
+            else {
+                break;
+            };
+            *unread = &unread[length..];
+            self.sends_long_units = length >= LONG_UNIT;
+            if let Packet::Publish(message, packet) = &packet {
+                self.publish(message, *packet, messages, server, batch)?;
+                continue;
+            }
+            self.flush(messages, server, batch)?;
+            let subscribes = matches!(packet, Packet::Subscribe(..));
+            self.run(packet, server, batch)?;
+            batch.ran_command();
+            if subscribes {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn run(&mut self, packet: Packet<'_>, server: &Server, batch: &mut Batch) -> Result<(), Failure> {
+        let answer = match packet {
+            Packet::Connect(_) | Packet::Publish(..) => {
+                return ensure(false, PROTOCOL_ERROR, "CONNECT may come only once")
+            }
+            Packet::Ping => Answer::Pong,
+            Packet::Ack(PUBREL, packet, _) => {
+                self.release(packet);
+                Answer::Ack(PUBCOMP, packet, SUCCESS)
+            }
+            Packet::Ack(kind, packet, code) => {
+                self.session.ack(kind, packet, code, batch);
+                if kind != PUBREC || code >= UNSPECIFIED {
+                    return Ok(());
+                }
+                Answer::Ack(PUBREL, packet, SUCCESS)
+            }
+            Packet::Subscribe(packet, id, filters) => {
+                let subscribe = |(text, options): (&str, u8)| {
+                    self.subscribe(
+                        Filter { text: text.into(), options: options | self.options, id, number: 0 },
+                        batch,
+                    )
+                };
+                let codes = filters.into_iter().map(subscribe).collect();
+                server.await_servers(&self.caller, batch);
+                Answer::Filters(SUBACK, packet, codes)
+            }
+            Packet::Unsubscribe(packet, filters) => {
+                self.scans.retain(|scan| !filters.contains(&&*scan.filter.text));
+                self.has_changed = true;
+                let codes = filters.iter().map(|text| {
+                    if self.session.unsubscribe(text, batch) {
+                        SUCCESS
+                    } else {
+                        NO_SUBSCRIPTION
+                    }
+                });
+                Answer::Filters(UNSUBACK, packet, codes.filter(|_| self.wire.is_v5).collect())
+            }
+            Packet::Disconnect(code, expiry_s) => {
+                let record = &mut self.session.state.lock().record;
+                let expiry_s = expiry_s.unwrap_or(record.expiry_s).min(MAX_SESSION_EXPIRY_S);
+                ensure(
+                    record.expiry_s > 0 || expiry_s == 0,
+                    PROTOCOL_ERROR,
+                    "only CONNECT can make a session persistent",
+                )?;
+                record.will.take_if(|_| code == SUCCESS);
+                (record.expiry_s, self.has_left) = (expiry_s, true);
+                return Ok(());
+            }
+        };
+        self.answers.push(answer);
+        Ok(())
+    }
+
+    /// Returns the reason code.
+    fn subscribe(&mut self, filter: Filter, batch: &mut Batch) -> u8 {
+        match self.session.subscribe(filter, batch) {
+            Ok((filter, is_new)) => {
+                let qos = filter.qos();
+                self.has_changed = true;
+                if filter.wants_retained(is_new) {
+                    self.scans.retain(|scan| scan.filter.number != filter.number);
+                    self.scans.extend(Scan::new(filter));
+                }
+                qos
+            }
+            Err(refusal) => {
+                self.mqtt.log(&self.client, &refusal, batch);
+                match refusal.code {
+                    _ if !self.wire.is_v5 => UNSPECIFIED,
+                    Code::BadChannel => BAD_FILTER,
+                    code => reason_of(code),
+                }
+            }
+        }
+    }
+
+    /// The topic of a message, which an alias may stand for.
+    #[inline]
+    fn topic<'b>(&mut self, message: &Message<'b>) -> Result<Cow<'b, str>, Failure> {
+        let Some(alias) = message.properties.number(property::TOPIC_ALIAS) else {
+            return Ok(message.topic.into());
+        };
+        ensure(
+            (1..=MAX_ALIASES.into()).contains(&alias),
+            BAD_ALIAS,
+            "a topic alias is a number from 1 to 64",
+        )?;
+        ensure(message.topic.len() <= 3 * MAX_CHANNEL_BYTES, BAD_TOPIC, "a topic has at most 200 bytes")?;
+        if !message.topic.is_empty() {
+            self.aliases.insert(alias, message.topic.into());
+        }
+        let topic = self.aliases.get(&alias).map(|topic| topic.to_string().into());
+        topic.ok_or(Failure(PROTOCOL_ERROR, "a topic alias must first come with its topic".into()))
+    }
+
+    /// Adds a message to the run.
+    #[inline]
+    fn publish<'b>(
+        &mut self,
+        message: &Message<'b>,
+        packet: u16,
+        messages: &mut Messages<'b>,
+        server: &Server,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        let topic = self.topic(message)?;
+        let mut draft = message::draft(message, Some(batch.now.unix_ms));
+        let is_repeated = message.qos == 2 && self.session.state.lock().record.received.contains(&packet);
+        if !messages.run.takes(&topic) || message.retain || is_repeated || draft.is_err() {
+            self.flush(messages, server, batch)?;
+            check_topic(&topic)?;
+            if is_repeated {
+                self.answers.push(Answer::Ack(PUBREC, packet, SUCCESS));
+                return Ok(());
+            }
+            draft = messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft);
+        }
+        if message.qos == 2 {
+            self.has_changed |= self.session.state.lock().record.received.insert(packet);
+        }
+        let Messages { run, acks } = messages;
+        acks.extend((message.qos > 0).then_some((if message.qos == 1 { PUBACK } else { PUBREC }, packet)));
+        let published = match draft {
+            Ok(draft) if message.retain => {
+                run.drafts.push(draft.clone());
+                let (channel, now_ms) = (run.channel().to_owned(), batch.now.unix_ms);
+                batch.ran_command();
+                record::retain(&server.hub.values, &channel, &draft, now_ms, || {
+                    run.publish(true, &self.caller, server, batch)
+                })
+            }
+            Ok(draft) => {
+                run.drafts.push(draft);
+                return Ok(());
+            }
+            Err(refusal) => Err(refusal),
+        };
+        self.published(published, messages, batch)
+    }
+
+    #[inline]
+    fn flush(
+        &mut self,
+        messages: &mut Messages<'_>,
+        server: &Server,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        if messages.run.drafts.is_empty() {
+            return Ok(());
+        }
+        let published = messages.run.publish(true, &self.caller, server, batch);
+        self.published(published, messages, batch)
+    }
+
+    /// Notes the answers to a run, and empties it.
+    fn published(
+        &mut self,
+        published: Result<Option<Published>, Refusal>,
+        messages: &mut Messages<'_>,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        messages.run.drafts.clear();
+        if let Err(refusal) = &published {
+            self.mqtt.log(&self.client, refusal, batch);
+            messages
+                .acks
+                .iter()
+                .filter(|(kind, _)| *kind == PUBREC)
+                .for_each(|(_, packet)| self.release(*packet));
+        }
+        for (kind, packet) in messages.acks.drain(..) {
+            self.answers.push(match &published {
+                Ok(None) => Answer::Open(kind, packet),
+                Ok(Some(Published { receivers: 0, .. })) if kind == PUBACK => {
+                    Answer::Ack(kind, packet, NO_SUBSCRIBERS)
+                }
+                Ok(Some(_)) => Answer::Ack(kind, packet, SUCCESS),
+                // Older versions cannot say no. Their clients send again after a reconnect, which is of no use without rights.
+                Err(refusal) if !self.wire.is_v5 && refusal.code != Code::NotAllowed => {
+                    return Err(refusal.clone().into())
+                }
+                Err(refusal) => Answer::Ack(kind, packet, reason_of(refusal.code)),
+            });
+        }
+        Ok(())
+    }
+
+    /// The next message with this packet id and QoS 2 is a new one.
+    fn release(&mut self, packet: u16) {
+        self.has_changed |= self.session.state.lock().record.received.remove(&packet);
+    }
+
+    /// Sends the answers, unless they must wait, and then retained messages.
+    fn answer(&mut self, batch: &mut Batch) -> Result<(), Failure> {
+        self.waits = self.client.is_waiting();
+        if self.waits {
+            return Ok(());
+        }
+        let (wire, has_failed) = (self.wire, self.client.was_refused.swap(false, Ordering::AcqRel));
+        let (mut packets, mut is_cut) = (Vec::new(), false);
+        for answer in std::mem::take(&mut self.answers) {
+            if let (Answer::Open(kind, packet), true) = (&answer, has_failed) {
+                (*kind == PUBREC).then(|| self.release(*packet));
+                is_cut = !wire.is_v5;
+            }
+            match answer {
+                _ if is_cut => {}
+                Answer::Open(kind, packet) => {
+                    wire.push_ack(kind, packet, if has_failed { UNSPECIFIED } else { SUCCESS }, &mut packets)
+                }
+                Answer::Ack(kind, packet, code) => wire.push_ack(kind, packet, code, &mut packets),
+                Answer::Filters(kind, packet, codes) => {
+                    wire.push_packet(kind, &packet.to_be_bytes(), &[], &codes, &mut packets)
+                }
+                Answer::Pong => packets.extend([PINGRESP, 0]),
+            }
+        }
+        if !packets.is_empty() {
+            batch.write(&self.client, 0, |out| wire.push(out, |out| out.extend(packets)));
+        }
+        ensure(!is_cut, UNSPECIFIED, "the database has refused a message of a kept channel")?;
+        while self.may_scan() && !batch.is_long() {
+            if !self.scans[0].step(&self.session, batch) {
+                self.scans.pop_front();
+            }
+        }
+        self.scans.shrink_to(2 * self.scans.len());
+        Ok(())
+    }
+
+    /// Whether there are retained messages to send, and room for them.
+    fn may_scan(&self) -> bool {
+        !self.scans.is_empty()
+            && !self.session.is_backed_up()
+            && (self.client.has_read_all() || !self.client.outbox.is_filling())
+    }
+
+    fn go_on<'b>(
+        &mut self,
+        unread: &mut &'b [u8],
+        input: Input<'b>,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        let server = self.mqtt.server.clone();
+        let mut messages = Messages { run: Run::new(input.received()), acks: Vec::new() };
+        self.answer(batch)?;
+        while !self.waits {
+            let changes = server.hub.values.changes();
+            let read = self.read(unread, &mut messages, &server, batch);
+            let flushed = self.flush(&mut messages, &server, batch);
+            if std::mem::take(&mut self.has_changed) {
+                self.session.save(batch);
+            }
+            if changes != server.hub.values.changes()
+                && self.answers.iter().any(|answer| !matches!(answer, Answer::Pong))
+            {
+                server.await_values(&self.client);
+            }
+            if !flushed.and(self.answer(batch)).and(read)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Protocol for Connection {
+    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+        let mut unread = input.unread();
+        self.last_sign = batch.now.instant;
+        if let Err(failure) = self.go_on(&mut unread, input, batch) {
+            let mut words = Vec::new();
+            self.wire.push(&mut words, |out| self.wire.push_disconnect(failure.0, &failure.1, &[], out));
+            close(&self.mqtt, &self.client, failure, words, batch);
+            (self.has_left, self.waits) = (true, false);
+        }
+        input.unread().len() - unread.len()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.has_left && !self.waits
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.waits && self.client.is_waiting()
+    }
+
+    fn has_work(&self) -> bool {
+        self.waits || self.may_scan()
+    }
+
+    fn sends_long_units(&self) -> bool {
+        self.sends_long_units
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        (self.keep_alive_s > 0)
+            .then(|| self.last_sign + Duration::from_millis(1500 * u64::from(self.keep_alive_s)))
+    }
+
+    fn on_deadline(&mut self, batch: &mut Batch) {
+        let refusal = Refusal::new(
+            Code::Timeout,
+            format!("nothing came within the keep-alive of {} s", self.keep_alive_s),
+        );
+        self.mqtt.server.hub.close(&self.client, Farewell::Sent(refusal), batch);
+    }
+
+    fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
+        // First, so that it does not get its own will.
+        self.mqtt.server.hub.close(
+            &self.client,
+            Farewell::Left(if self.has_left { "closed by client" } else { reason }),
+            batch,
+        );
+        self.mqtt.disconnect(&self.session, &self.client, batch);
+    }
+}

@@ -1,0 +1,99 @@
+//! The topic filter of a subscription, with its options, and the patterns of the hub that stand for it. Pure.
+
+use super::message::{Delivery, Terms};
+use crate::translate::{self, TOPICS};
+use hubbub_shared::names::{quote, Pattern};
+use hubbub_shared::refusal::{Code, Refusal};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The option by which a client does not get its own messages.
+pub const NO_LOCAL: u8 = 0x04;
+/// The option by which live messages keep their retain flag.
+pub const KEEPS_RETAIN: u8 = 0x08;
+
+/// One subscription.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Filter {
+    /// As the client wrote it.
+    pub text: Box<str>,
+    /// The byte of options.
+    pub options: u8,
+    /// The subscription identifier, or 0.
+    pub id: u32,
+    /// What the hub knows it by.
+    pub number: u64,
+}
+
+/// A filter in the hub's terms.
+pub struct Parsed {
+    /// The group of a shared subscription.
+    pub group: Option<Arc<str>>,
+    /// The pattern.
+    pub pattern: Pattern,
+    /// `a/#` also covers `a`, and `a.>` does not.
+    pub parent: Option<Pattern>,
+}
+
+impl Parsed {
+    /// Whether it begins with a wildcard. That does not cover topics that begin with `$`.
+    pub fn begins_wild(&self) -> bool {
+        self.pattern.as_str().starts_with(['*', '>'])
+    }
+
+    /// Whether it covers a channel.
+    pub fn matches(&self, channel: &str) -> bool {
+        !(self.begins_wild() && has_dollar(channel))
+            && self.parent.iter().chain([&self.pattern]).any(|pattern| pattern.matches(channel))
+    }
+}
+
+/// Whether the topic of a channel begins with `$`.
+pub fn has_dollar(channel: &str) -> bool {
+    channel.starts_with("%24")
+}
+
+impl Filter {
+    /// Checks and translates it.
+    pub fn parse(&self) -> Result<Parsed, Refusal> {
+        let (group, levels) =
+            match self.text.strip_prefix("$share/").map(|rest| rest.split_once('/').unwrap_or_default()) {
+                Some((group, levels)) => (Some(group), levels),
+                None => (None, &*self.text),
+            };
+        let is_wild = |level: &str| level.contains(['+', '#']);
+        let is_wrong =
+            |group: &str| group.is_empty() || group.len() > 255 || is_wild(group) || self.has(NO_LOCAL);
+        if levels.is_empty()
+            || levels.split('/').any(|level| level.len() > 1 && is_wild(level))
+            || group.is_some_and(is_wrong)
+        {
+            let message = format!("{}: filters are like a/+/c, a/# and $share/GROUP/a", quote(&self.text));
+            return Err(Refusal::new(Code::BadChannel, message));
+        }
+        let pattern = TOPICS.pattern(levels)?;
+        let parent = pattern.as_str().strip_suffix(".>").map(Pattern::parse).transpose()?;
+        Ok(Parsed { group: group.map(translate::group), pattern, parent })
+    }
+
+    /// Whether an option is set.
+    pub fn has(&self, option: u8) -> bool {
+        self.options & option != 0
+    }
+
+    /// The highest QoS that the client wants.
+    pub fn qos(&self) -> u8 {
+        self.options & 3
+    }
+
+    /// Whether the client wants the retained messages: always, only for a new subscription, or never.
+    pub fn wants_retained(&self, is_new: bool) -> bool {
+        self.options >> 4 <= u8::from(is_new)
+    }
+
+    /// How a live message is delivered.
+    pub fn delivery(&self, terms: &Terms) -> Delivery {
+        let retain = terms.retain && self.has(KEEPS_RETAIN);
+        Delivery { qos: self.qos().min(terms.qos), retain, id: self.id, ..Delivery::default() }
+    }
+}

@@ -1,0 +1,46 @@
+//! MQTT 3.1, 3.1.1 and 5. Topics are channels, and shared subscriptions are groups. `docs/mqtt.md` says what clients see.
+//!
+//! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`], which may
+//! outlive the connection; [`sessions`] has all of those. Messages with QoS 0 are encoded once for all subscribers.
+
+mod connect;
+mod connection;
+mod filter;
+mod message;
+pub mod packet;
+mod queue;
+pub mod read;
+mod record;
+mod retained;
+mod session;
+mod sessions;
+mod write;
+
+pub use sessions::Mqtt;
+
+use crate::net::connection::Detected;
+use crate::net::listener::{Detect, Start};
+use connect::Connecting;
+use hubbub_hub::Format;
+use std::sync::Arc;
+
+/// A client whose version is not known yet. Nothing can be said to it.
+pub static UNDECIDED: Format = Format::replies_only("mqtt", |_, _| {});
+
+/// Starts the connections of a port, or of WebSockets.
+pub fn start(mqtt: &Arc<Mqtt>, is_socket: bool) -> Start {
+    let mqtt = mqtt.clone();
+    Box::new(move |client, _| Box::new(Connecting::new(&mqtt, client, is_socket)))
+}
+
+/// Recognises a client by its first byte.
+pub fn detect(mqtt: &Arc<Mqtt>) -> Detect {
+    let mqtt = mqtt.clone();
+    Box::new(move |client, bytes| match bytes.first() {
+        Some(&packet::CONNECT) => {
+            client.set_format(&UNDECIDED);
+            Detected::Yes(Box::new(Connecting::new(&mqtt, client, false)))
+        }
+        _ => Detected::No,
+    })
+}

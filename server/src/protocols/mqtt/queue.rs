@@ -1,0 +1,174 @@
+//! The messages with QoS 1 and 2 of one connection: those that are not acknowledged yet, and those that wait for that. Pure.
+
+use super::message::Delivery;
+use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
+use crate::translate::{self, Draft};
+use hubbub_hub::Item;
+use hubbub_shared::message_id::MessageId;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+
+/// Memory of an entry beside its texts. A guess.
+const OVERHEAD: usize = 256;
+
+/// A message for one subscription.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Entry {
+    /// The id of the message and the number of the subscription. Every server gives it the same.
+    pub id: (MessageId, u64),
+    /// How it is sent.
+    pub delivery: Delivery,
+    /// Its channel and its content, as long as it may have to be sent.
+    pub message: Option<Box<(String, Draft<'static>)>>,
+    /// Whether the client has it, and only the last step of QoS 2 is left.
+    pub is_released: bool,
+    /// Whether it is among the hub's values.
+    #[serde(skip)]
+    pub is_stored: bool,
+}
+
+impl Entry {
+    /// An entry without its message.
+    pub fn new(id: (MessageId, u64), delivery: Delivery) -> Entry {
+        Entry { id, delivery, message: None, is_released: false, is_stored: false }
+    }
+
+    /// The same with a copy of its message.
+    pub fn with(self, channel: &str, item: &Item<'_>) -> Entry {
+        let draft = Draft {
+            payload: translate::text(item.payload),
+            headers: item.headers.map(Into::into),
+            reply: item.reply.clone(),
+        };
+        Entry { message: Some(Box::new((channel.to_owned(), draft.into_owned()))), ..self }
+    }
+
+    fn bytes(&self) -> usize {
+        self.message.as_deref().map_or(0, |(channel, draft)| OVERHEAD + channel.len() + draft.bytes())
+    }
+}
+
+/// The queue.
+#[derive(Default)]
+pub struct Queue {
+    /// The first `sent` ones are in flight.
+    entries: VecDeque<Entry>,
+    sent: usize,
+    bytes: usize,
+    last_packet: u16,
+}
+
+/// What an acknowledgement has done.
+pub enum Acked<'a> {
+    /// The message is delivered.
+    Done(Entry),
+    /// The client has it, and waits for `PUBREL`.
+    Released(&'a mut Entry),
+}
+
+impl Queue {
+    /// The size of its messages.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// How many are in flight.
+    pub fn sent(&self) -> usize {
+        self.sent
+    }
+
+    /// Whether some are not sent yet.
+    pub fn has_waiting(&self) -> bool {
+        self.sent < self.entries.len()
+    }
+
+    /// All entries.
+    pub fn entries(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.entries.iter_mut()
+    }
+
+    /// Adds an entry. Those of an earlier connection that have a packet id must come first.
+    pub fn push(&mut self, entry: Entry) {
+        self.bytes += entry.bytes();
+        self.entries.push_back(entry);
+    }
+
+    /// Counts the next entry as sent, and gives it a packet id.
+    pub fn send(&mut self) -> Option<&mut Entry> {
+        let known = self.entries.get(self.sent)?.delivery.packet;
+        let mut packet = known;
+        while packet == 0 || self.find(packet).is_some() {
+            self.last_packet = self.last_packet.wrapping_add(1);
+            packet = self.last_packet;
+        }
+        let entry = &mut self.entries[self.sent];
+        self.sent += 1;
+        (entry.delivery.packet, entry.delivery.is_repeated) = (packet, known > 0);
+        Some(entry)
+    }
+
+    /// Removes the entry that [`Queue::send`] has just returned.
+    pub fn take_back(&mut self) -> Option<Entry> {
+        self.remove(self.sent.checked_sub(1)?)
+    }
+
+    /// Takes an acknowledgement. `None` if no message waits for it.
+    pub fn ack(&mut self, kind: u8, packet: u16, code: u8) -> Option<Acked<'_>> {
+        let at = self.find(packet)?;
+        match (kind, self.entries[at].delivery.qos, self.entries[at].is_released) {
+            (PUBREC, 2, _) if code < reason::UNSPECIFIED => {
+                let entry = &mut self.entries[at];
+                self.bytes -= entry.bytes();
+                (entry.is_released, entry.message) = (true, None);
+                Some(Acked::Released(entry))
+            }
+            (PUBACK, 1, _) | (PUBREC, 2, _) | (PUBCOMP, 2, true) => self.remove(at).map(Acked::Done),
+            _ => None,
+        }
+    }
+
+    fn find(&self, packet: u16) -> Option<usize> {
+        self.entries.range(..self.sent).position(|entry| entry.delivery.packet == packet)
+    }
+
+    fn remove(&mut self, at: usize) -> Option<Entry> {
+        let entry = self.entries.remove(at)?;
+        (self.sent, self.bytes) = (self.sent - 1, self.bytes - entry.bytes());
+        if self.entries.is_empty() {
+            self.entries.shrink_to(16);
+        }
+        Some(entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hubbub_shared::encoding::Payload;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn each_message_is_sent_once_in_order_whatever_is_acknowledged(
+            steps in prop::collection::vec((1..3_u8, prop::sample::select(vec![PUBACK, PUBREC, PUBCOMP]), 0..9_u16), 0..60),
+        ) {
+            let (mut queue, mut open) = (Queue::default(), std::collections::BTreeMap::new());
+            for (n, (qos, kind, packet)) in (0..).zip(steps) {
+                // The ids are about to begin again.
+                queue.last_packet = u16::MAX - 1;
+                let entry = Entry::new((MessageId::default(), n), Delivery { qos, ..Delivery::default() });
+                queue.push(entry.with("a", &Item::new(Payload::Text("x"))));
+                let sent = queue.send().expect("one waits");
+                prop_assert!(sent.id.1 == n && sent.delivery.packet > 0 && open.insert(sent.delivery.packet, n).is_none());
+                if let Some(Acked::Done(entry)) = queue.ack(kind, packet, 0) {
+                    prop_assert_eq!(open.remove(&packet), Some(entry.id.1));
+                    prop_assert_eq!(entry.is_released, entry.delivery.qos == 2);
+                }
+            }
+            for packet in open.into_keys() {
+                [PUBACK, PUBREC, PUBCOMP].into_iter().for_each(|kind| drop(queue.ack(kind, packet, 0)));
+            }
+            prop_assert_eq!((queue.sent(), queue.bytes(), queue.has_waiting()), (0, 0, false));
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! Finds the packets in the bytes of an MQTT client, of versions 3.1, 3.1.1 and 5, and checks their form. Pure; payloads are
+//! not copied.
+
+use super::packet::property::*;
+use super::packet::reason::{BAD_TOPIC, MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
+use super::packet::*;
+use crate::translate::is_printable;
+
+type Result<T> = std::result::Result<T, Failure>;
+
+/// Properties of one packet, and its filters. A guess, far more than the hub has use for.
+const MAX_PROPERTIES: usize = 256;
+const MAX_FILTERS: usize = 2_000;
+
+/// What a client sends.
+#[derive(Debug, PartialEq)]
+pub enum Packet<'a> {
+    /// Its first packet.
+    Connect(Box<Connect<'a>>),
+    /// A message, and its packet id: 0 with QoS 0.
+    Publish(Message<'a>, u16),
+    /// `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`: which of them, the packet id, and the reason code.
+    Ack(u8, u16, u8),
+    /// The packet id, the subscription identifier or 0, and filters with their options.
+    Subscribe(u16, u32, Vec<(&'a str, u8)>),
+    /// The packet id, and filters.
+    Unsubscribe(u16, Vec<&'a str>),
+    /// It wants a sign of life.
+    Ping,
+    /// The reason code, and a new expiry of the session.
+    Disconnect(u8, Option<u32>),
+}
+
+/// A client's first packet.
+#[derive(Debug, PartialEq)]
+pub struct Connect<'a> {
+    /// Whether it is a bridge of mosquitto, which wants no echo, and the retain flag as it was published.
+    pub is_bridge: bool,
+    /// Whether an earlier session is discarded.
+    pub is_clean: bool,
+    /// It sends something at least every so many seconds, unless this is 0.
+    pub keep_alive_s: u16,
+    /// Its properties.
+    pub properties: Properties<'a>,
+    /// The name of its session, or nothing.
+    pub client_id: &'a str,
+    /// What is published if the connection breaks.
+    pub will: Option<Message<'a>>,
+    /// Its user name, or nothing.
+    pub user: &'a str,
+    /// Its password, or nothing.
+    pub password: &'a [u8],
+}
+
+/// A message, or a will.
+#[derive(Debug, PartialEq)]
+pub struct Message<'a> {
+    /// Empty if an alias stands for it. It is not checked yet: see [`check_topic`].
+    pub topic: &'a str,
+    /// 0, 1 or 2.
+    pub qos: u8,
+    /// Whether later subscribers get it too.
+    pub retain: bool,
+    /// Its properties.
+    pub properties: Properties<'a>,
+    /// Its payload.
+    pub payload: &'a [u8],
+}
+
+/// Properties with their ids, in the order in which they came.
+#[derive(Debug, Default, PartialEq)]
+pub struct Properties<'a>(pub Vec<(u8, Value<'a>)>);
+
+/// The value of a property.
+#[derive(Debug, Clone, Copy, PartialEq)]
+#[allow(missing_docs)]
+pub enum Value<'a> {
+    Number(u32),
+    Text(&'a str),
+    Bytes(&'a [u8]),
+    Pair(&'a str, &'a str),
+}
+
+impl Properties<'_> {
+    /// Whether a property is there.
+    pub fn has(&self, id: u8) -> bool {
+        self.0.iter().any(|(known, _)| *known == id)
+    }
+
+    /// The value of a property that is a number.
+    #[inline]
+    pub fn number(&self, id: u8) -> Option<u32> {
+        self.0.iter().find_map(|property| match *property {
+            (known, Value::Number(number)) if known == id => Some(number),
+            _ => None,
+        })
+    }
+}
+
+/// Whether these bytes begin with a `CONNECT` of version 5.
+pub fn is_v5(bytes: &[u8]) -> bool {
+    let mut reader = Reader { rest: bytes.get(1..).unwrap_or_default(), is_v5: false };
+    reader.varint().is_ok() && reader.bytes().is_ok() && reader.byte() == Ok(5)
+}
+
+/// Reads the first packet, and returns it with its length; `None` if it is not complete.
+#[inline]
+pub fn read(bytes: &[u8], is_v5: bool, max: usize) -> Result<Option<(Packet<'_>, usize)>> {
+    let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
+    if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
+        return Ok(None);
+    }
+    let mut reader = Reader { rest, is_v5 };
+    let length = reader.varint()? as usize;
+    let total = bytes.len() - reader.rest.len() + length;
+    if total > max {
+        return Err(Failure(TOO_LARGE, format!("a packet may have at most {max} bytes, not {total}").into()));
+    }
+    let Some(rest) = reader.rest.get(..length) else { return Ok(None) };
+    reader.rest = rest;
+    let packet = if kind & 0xf0 == PUBLISH { reader.publish(kind)? } else { reader.other(kind)? };
+    ensure(reader.rest.is_empty(), MALFORMED, "a packet must end after its last field")?;
+    Ok(Some((packet, total)))
+}
+
+/// Checks the topic of a message.
+#[inline]
+pub fn check_topic(topic: &str) -> Result<()> {
+    let is_good = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
+    ensure(is_good, BAD_TOPIC, "a message needs a topic without wildcards and control characters")
+}
+
+struct Reader<'a> {
+    rest: &'a [u8],
+    is_v5: bool,
+}
+
+impl<'a> Reader<'a> {
+    #[inline]
+    fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
+        let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
+        ensure(qos < 3, MALFORMED, "QoS is 0, 1 or 2")?;
+        let (topic, packet) = (self.utf8()?, if qos > 0 { self.packet_id()? } else { 0 });
+        let properties = self.of_message(TOPIC_ALIAS)?;
+        Ok(Packet::Publish(
+            Message { topic, qos, retain, properties, payload: std::mem::take(&mut self.rest) },
+            packet,
+        ))
+    }
+
+    fn other(&mut self, kind: u8) -> Result<Packet<'a>> {
+        Ok(match kind {
+            CONNECT => Packet::Connect(self.connect()?.into()),
+            PUBACK | PUBREC | PUBREL | PUBCOMP => {
+                Packet::Ack(kind, self.packet_id()?, self.reason(&[REASON_STRING])?.0)
+            }
+            SUBSCRIBE => {
+                let (packet, id) =
+                    (self.packet_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
+                let filters = self.filters(|reader| {
+                    let (filter, options) = (reader.text()?, reader.byte()?);
+                    let is_good = options & 3 < 3 && options < if reader.is_v5 { 0x30 } else { 3 };
+                    ensure(is_good, MALFORMED, "the options of a filter are not valid")
+                        .map(|()| (filter, options))
+                })?;
+                Packet::Subscribe(packet, id.unwrap_or(0), filters)
+            }
+            UNSUBSCRIBE => {
+                let (packet, _) = (self.packet_id()?, self.properties(&[])?);
+                Packet::Unsubscribe(packet, self.filters(Reader::text)?)
+            }
+            PINGREQ => Packet::Ping,
+            DISCONNECT => {
+                let (reason, properties) = self.reason(&[SESSION_EXPIRY, REASON_STRING])?;
+                Packet::Disconnect(reason, properties.number(SESSION_EXPIRY))
+            }
+            _ => {
+                return Err(Failure(
+                    MALFORMED,
+                    format!("no packet of a client begins with {kind:#04x}").into(),
+                ))
+            }
+        })
+    }
+
+    fn connect(&mut self) -> Result<Connect<'a>> {
+        let (name, level) = (self.bytes()?, self.byte()?);
+        let is_known = matches!((name, level), (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5));
+        ensure(is_known, UNSUPPORTED_VERSION, "this server speaks MQTT 3.1, 3.1.1 and 5")?;
+        let (flags, keep_alive_s) = (self.byte()?, self.short()?);
+        let (has, qos) = (|bit: u8| flags & 1 << bit != 0, flags >> 3 & 3);
+        ensure(
+            !has(0) && qos < 3 && (has(2) || qos == 0 && !has(5)),
+            MALFORMED,
+            "the flags of CONNECT are not valid",
+        )?;
+        let properties = self.properties(&[
+            SESSION_EXPIRY,
+            RECEIVE_MAXIMUM,
+            MAXIMUM_PACKET_SIZE,
+            TOPIC_ALIAS_MAXIMUM,
+            REQUEST_RESPONSE_INFORMATION,
+            REQUEST_PROBLEM_INFORMATION,
+            AUTHENTICATION_METHOD,
+            AUTHENTICATION_DATA,
+        ])?;
+        let (client_id, mut will) = (self.text()?, None);
+        if has(2) {
+            let (properties, topic, payload) = (self.of_message(WILL_DELAY)?, self.utf8()?, self.bytes()?);
+            will = Some(Message { topic, qos, retain: has(5), properties, payload });
+        }
+        let user = if has(7) { self.text()? } else { "" };
+        let password = if has(6) { self.bytes()? } else { &[] };
+        Ok(Connect {
+            is_bridge: level > 0x80,
+            is_clean: has(1),
+            keep_alive_s,
+            properties,
+            client_id,
+            will,
+            user,
+            password,
+        })
+    }
+
+    fn filters<T>(&mut self, one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        let mut all = vec![one(self)?];
+        while !self.rest.is_empty() {
+            ensure(all.len() < MAX_FILTERS, TOO_LARGE, "a packet may have at most 2000 filters")?;
+            all.push(one(self)?);
+        }
+        Ok(all)
+    }
+
+    /// A reason code and properties, of which both or the second may be left out.
+    fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
+        let reason = if self.is_v5 && !self.rest.is_empty() { self.byte()? } else { 0 };
+        Ok((reason, if self.rest.is_empty() { Properties::default() } else { self.properties(allowed)? }))
+    }
+
+    /// The properties that messages and wills have, and one more.
+    #[inline]
+    fn of_message(&mut self, own: u8) -> Result<Properties<'a>> {
+        self.properties(&[
+            own,
+            PAYLOAD_FORMAT,
+            MESSAGE_EXPIRY,
+            CONTENT_TYPE,
+            RESPONSE_TOPIC,
+            CORRELATION_DATA,
+        ])
+    }
+
+    /// User properties are allowed everywhere.
+    #[inline]
+    fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
+        let length = if self.is_v5 { self.varint()? } else { 0 };
+        let (mut reader, mut all) =
+            (Reader { rest: self.take(length as usize)?, is_v5: true }, Properties::default());
+        while !reader.rest.is_empty() {
+            let id = reader.byte()?;
+            ensure(
+                id == USER || allowed.contains(&id),
+                MALFORMED,
+                "a property does not belong in this packet",
+            )?;
+            ensure(id == USER || !all.has(id), PROTOCOL_ERROR, "a property may come only once")?;
+            ensure(all.0.len() < MAX_PROPERTIES, TOO_LARGE, "a packet may have at most 256 properties")?;
+            all.0.push((id, reader.value(id)?));
+        }
+        Ok(all)
+    }
+
+    fn value(&mut self, id: u8) -> Result<Value<'a>> {
+        let (number, range) = match id {
+            USER => return Ok(Value::Pair(self.text()?, self.text()?)),
+            CONTENT_TYPE | RESPONSE_TOPIC | REASON_STRING | AUTHENTICATION_METHOD => {
+                return self.text().map(Value::Text)
+            }
+            CORRELATION_DATA | AUTHENTICATION_DATA => return self.bytes().map(Value::Bytes),
+            PAYLOAD_FORMAT | REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => {
+                (self.byte()?.into(), 0..=1)
+            }
+            TOPIC_ALIAS | TOPIC_ALIAS_MAXIMUM => (self.short()?.into(), 0..=u32::MAX),
+            RECEIVE_MAXIMUM => (self.short()?.into(), 1..=u32::MAX),
+            SUBSCRIPTION_ID => (self.varint()?, 1..=u32::MAX),
+            MAXIMUM_PACKET_SIZE => (self.long()?, 1..=u32::MAX),
+            _ => (self.long()?, 0..=u32::MAX),
+        };
+        ensure(range.contains(&number), PROTOCOL_ERROR, "a property has a value that it may not have")?;
+        Ok(Value::Number(number))
+    }
+
+    #[inline]
+    fn take(&mut self, length: usize) -> Result<&'a [u8]> {
+        self.rest
+            .split_off(..length)
+            .ok_or_else(|| Failure(MALFORMED, "a packet ends in the middle of a field".into()))
+    }
+
+    #[inline]
+    fn byte(&mut self) -> Result<u8> {
+        Ok(self.take(1)?[0])
+    }
+
+    #[inline]
+    fn short(&mut self) -> Result<u16> {
+        Ok(u16::from_be_bytes([self.byte()?, self.byte()?]))
+    }
+
+    fn long(&mut self) -> Result<u32> {
+        Ok(u32::from(self.short()?) << 16 | u32::from(self.short()?))
+    }
+
+    fn packet_id(&mut self) -> Result<u16> {
+        let id = self.short()?;
+        ensure(id > 0, PROTOCOL_ERROR, "a packet id must not be 0").map(|()| id)
+    }
+
+    #[inline]
+    fn varint(&mut self) -> Result<u32> {
+        let mut number = 0;
+        for shift in [0, 7, 14, 21] {
+            let byte = self.byte()?;
+            number |= u32::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(number);
+            }
+        }
+        Err(Failure(MALFORMED, "a length has at most four bytes".into()))
+    }
+
+    #[inline]
+    fn bytes(&mut self) -> Result<&'a [u8]> {
+        let length = self.short()?;
+        self.take(length.into())
+    }
+
+    #[inline]
+    fn utf8(&mut self) -> Result<&'a str> {
+        std::str::from_utf8(self.bytes()?).map_err(|_| Failure(MALFORMED, "strings must be UTF-8".into()))
+    }
+
+    fn text(&mut self) -> Result<&'a str> {
+        let text = self.utf8()?;
+        ensure(!text.contains('\0'), MALFORMED, "strings must not contain U+0000").map(|()| text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_packet_does_not_depend_on_how_its_bytes_arrive(
+            kind in prop::sample::select(vec![CONNECT, PUBLISH, PUBLISH | 3, PUBREC, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT]),
+            body in prop::collection::vec(prop_oneof![5 => 0..4_u8, 1 => any::<u8>()], 0..16),
+            is_v5 in any::<bool>(),
+        ) {
+            let bytes = [&[kind, body.len() as u8], &body[..]].concat();
+            let whole = read(&bytes, is_v5, 16);
+            prop_assert!(whole != Ok(None));
+            for cut in 0..bytes.len() {
+                let part = read(&bytes[..cut], is_v5, 16);
+                prop_assert!(part == Ok(None) || part == whole);
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! What is stored of MQTT among the hub's values, and under which keys: sessions, their queues, and retained messages.
+
+use super::filter::Filter;
+use crate::translate::Draft;
+use hubbub_hub::{memory, Values};
+use hubbub_shared::limits::MAX_SESSION_EXPIRY_S;
+use hubbub_shared::message_id::MessageId;
+use hubbub_shared::refusal::{Code, Refusal};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
+
+/// The keys of all of it begin like this.
+pub const ALL: &str = "mqtt/";
+/// A session's key follows.
+pub const SESSIONS: &str = "mqtt/session/";
+/// A session's key and the id of an entry follow.
+pub const QUEUES: &str = "mqtt/queue/";
+/// A channel follows.
+pub const RETAINED: &str = "mqtt/retained/";
+
+/// How many percent of the room for values each may fill. Forgotten sessions must not keep out what is in use.
+pub const ROOM_OF_QUEUES: usize = 60;
+const ROOM_OF_RETAINED: usize = 90;
+
+/// Which session. Each account has its own client ids, so nobody can take over the session of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Key(u128);
+
+impl Key {
+    /// The session of a client.
+    pub fn new(account: &str, client_id: &str) -> Key {
+        let hash = Sha256::new()
+            .chain_update(account.to_ascii_lowercase())
+            .chain_update("/")
+            .chain_update(client_id);
+        Key(hash.finalize().iter().fold(0, |key, byte| key << 8 | u128::from(*byte)))
+    }
+
+    /// The session that the key of a value is about, if it has this prefix.
+    pub fn within(key: &str, prefix: &str) -> Option<Key> {
+        u128::from_str_radix(key.strip_prefix(prefix)?.get(..32)?, 16).ok().map(Key)
+    }
+
+    /// The key of its record, or the beginning of the keys of its queue.
+    pub fn below(self, prefix: &str) -> String {
+        format!("{prefix}{:032x}", self.0)
+    }
+
+    /// The key of an entry of its queue. They sort by time.
+    pub fn entry(self, (id, number): (MessageId, u64)) -> String {
+        format!("{}/{id}/{number}", self.below(QUEUES))
+    }
+}
+
+/// A session, without its queue.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Record {
+    /// The name of its client.
+    pub name: Box<str>,
+    /// The account and the id of the token by which it has logged in.
+    pub login: [Option<Box<str>>; 2],
+    /// The server that collects its messages. While that is not there, all others do.
+    pub server: Box<str>,
+    /// When its last connection began, in milliseconds since 1970.
+    pub since_ms: i64,
+    /// When that ended.
+    pub left_ms: Option<i64>,
+    /// For how many seconds it outlives a connection.
+    pub expiry_s: u32,
+    /// Its subscriptions.
+    pub filters: Vec<Filter>,
+    /// The packet ids of the client's messages with QoS 2 that are published and not yet released.
+    pub received: BTreeSet<u16>,
+    /// What is published if the client does not come back.
+    pub will: Option<Box<Will>>,
+}
+
+impl Record {
+    /// When it ends, if its client is not here. If nobody has seen the client leave, it may be on a server out of reach.
+    pub fn ends_ms(&self, known_since_ms: i64) -> i64 {
+        match self.left_ms {
+            Some(left_ms) => left_ms + 1000 * i64::from(self.expiry_s),
+            None => known_since_ms + 1000 * i64::from(MAX_SESSION_EXPIRY_S),
+        }
+    }
+}
+
+/// A will.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Will {
+    /// Its channel.
+    pub channel: String,
+    /// The message.
+    pub draft: Draft<'static>,
+    /// For how many seconds the client may be away.
+    pub delay_s: u32,
+    /// After how many seconds the message expires.
+    pub expiry_s: Option<u32>,
+}
+
+/// Something as it is stored.
+pub fn to_text(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("plain fields serialize to JSON")
+}
+
+/// Refuses what would take more room than there is.
+pub fn check_room(values: &Values, key: &str, bytes: usize, percent: usize) -> Result<(), Refusal> {
+    if !values.has_room(key, bytes, percent) || !memory::may_hold(bytes) {
+        return Err(Refusal::new(Code::TooMany, "there is no room for more retained messages and sessions"));
+    }
+    Ok(())
+}
+
+/// Publishes a message with a closure, and retains it if that works. An empty one deletes the retained message.
+pub fn retain<T>(
+    values: &Values,
+    channel: &str,
+    draft: &Draft<'_>,
+    now_ms: i64,
+    publish: impl FnOnce() -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
+    let (key, text) = (format!("{RETAINED}{channel}"), (!draft.payload.is_empty()).then(|| to_text(draft)));
+    text.iter().try_for_each(|text| check_room(values, &key, text.len(), ROOM_OF_RETAINED))?;
+    publish().inspect(|_| values.set(&key, text.as_deref(), now_ms))
+}

@@ -1,0 +1,109 @@
+//! Writes packets for MQTT clients. Pure.
+
+use super::packet::{property, reason, CONNACK, DISCONNECT};
+use crate::net::websocket::push_binary;
+use crate::translate::is_printable;
+
+/// How the packets of a connection are written.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Wire {
+    /// Whether they have properties and reason codes.
+    pub is_v5: bool,
+    /// Whether they travel in the frames of a WebSocket.
+    pub is_socket: bool,
+}
+
+impl Wire {
+    /// Appends the packets that a closure writes.
+    #[inline]
+    pub fn push(self, out: &mut Vec<u8>, packets: impl FnOnce(&mut Vec<u8>)) {
+        match self.is_socket {
+            true => push_binary(out, packets),
+            false => packets(out),
+        }
+    }
+
+    /// Appends properties, if the version has them.
+    #[inline]
+    pub fn push_properties(self, properties: &[u8], out: &mut Vec<u8>) {
+        if self.is_v5 {
+            push_varint(properties.len(), out);
+            out.extend_from_slice(properties);
+        }
+    }
+
+    /// Appends a packet: what comes before its properties, these, and what follows them.
+    pub fn push_packet(self, kind: u8, head: &[u8], properties: &[u8], tail: &[u8], out: &mut Vec<u8>) {
+        let mut middle = Vec::new();
+        self.push_properties(properties, &mut middle);
+        out.push(kind);
+        push_varint(head.len() + middle.len() + tail.len(), out);
+        [head, &middle, tail].iter().for_each(|part| out.extend_from_slice(part));
+    }
+
+    /// Appends a `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`.
+    pub fn push_ack(self, kind: u8, packet: u16, reason: u8, out: &mut Vec<u8>) {
+        let ([high, low], reason) =
+            (packet.to_be_bytes(), Some(reason).filter(|reason| self.is_v5 && *reason > 0));
+        out.extend([kind, 2 + u8::from(reason.is_some()), high, low].into_iter().chain(reason));
+    }
+
+    /// Appends the refusal of a `CONNECT`.
+    pub fn push_refusal(self, code: u8, why: &str, out: &mut Vec<u8>) {
+        let code = match code {
+            _ if self.is_v5 => code,
+            reason::UNSUPPORTED_VERSION => 1,
+            reason::BAD_CLIENT_ID => 2,
+            reason::QUOTA_EXCEEDED | reason::UNSPECIFIED => 3,
+            reason::NOT_AUTHORIZED => 5,
+            _ => return,
+        };
+        self.push_packet(CONNACK, &[0, code], &text_property(property::REASON_STRING, why), &[], out);
+    }
+
+    /// Appends why the connection ends, and other servers to go to. Before version 5, it ends without a word.
+    pub fn push_disconnect(self, code: u8, why: &str, others: &[String], out: &mut Vec<u8>) {
+        if self.is_v5 {
+            let mut properties = text_property(property::REASON_STRING, why);
+            if !others.is_empty() {
+                properties.extend(text_property(property::SERVER_REFERENCE, &others.join(" ")));
+            }
+            self.push_packet(DISCONNECT, &[code], &properties, &[], out);
+        }
+    }
+}
+
+/// Appends a number in as few bytes as it needs.
+#[inline]
+pub fn push_varint(mut number: usize, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+/// Appends bytes with their length. They are cut if they are too long for that.
+pub fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
+    out.extend(length.to_be_bytes());
+    out.extend_from_slice(&bytes[..length.into()]);
+}
+
+/// The same for a string. It may come from another protocol, so characters that MQTT forbids become spaces.
+pub fn push_text(text: &str, out: &mut Vec<u8>) {
+    let text = &text[..text.floor_char_boundary(u16::MAX.into())];
+    push_bytes(text.replace(|c| !is_printable(c), " ").as_bytes(), out);
+}
+
+/// A property that is a string.
+pub fn text_property(id: u8, text: &str) -> Vec<u8> {
+    let mut out = vec![id];
+    push_text(text, &mut out);
+    out
+}
+
+/// A property that is a number of four bytes.
+pub fn long_property(id: u8, number: u32) -> impl Iterator<Item = u8> {
+    [id].into_iter().chain(number.to_be_bytes())
+}
