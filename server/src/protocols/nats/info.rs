@@ -85,6 +85,15 @@ impl Nats {
         self.listening.lock().values().for_each(|client| self.tell(client, batch));
     }
 
+    /// Tells a client of changes from now on. It hears of the other servers once more: libraries do not trust what came before
+    /// TLS began.
+    pub(super) fn keep_telling(&self, client: &Arc<Client>, batch: &mut Batch) {
+        self.listening.lock().insert(client.key, client.clone());
+        if self.addrs.lock().len() > 1 {
+            self.tell(client, batch);
+        }
+    }
+
     /// Tells one client.
     pub(super) fn tell(&self, client: &Arc<Client>, batch: &mut Batch) {
         let Server { hub, cluster, access, .. } = &*self.server;

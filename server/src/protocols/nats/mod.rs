@@ -3,7 +3,7 @@
 
 mod info;
 mod publish;
-pub mod read;
+mod read;
 mod services;
 mod subscription;
 mod write;
@@ -204,7 +204,7 @@ impl Connection {
         if !self.waits {
             self.say(b"PONG\r\n", batch);
             if std::mem::take(&mut self.options.wants_info) {
-                self.nats.listening.lock().insert(self.client.key, self.client.clone());
+                self.nats.keep_telling(&self.client, batch);
             }
         }
     }
