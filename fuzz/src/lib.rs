@@ -1,5 +1,9 @@
-//! What the three fuzz targets share: one connection's bytes, decoded whole and in pieces, with the
+//! What the fuzz targets share. For the native encodings: one connection's bytes, decoded whole and in pieces, with the
 //! same result, and every command that comes of them asked for its arguments.
+
+mod conversation;
+
+pub use conversation::converse;
 
 use hubbub_shared::command::Command;
 use hubbub_shared::encoding::{Decoder, Encoding, Step};

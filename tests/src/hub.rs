@@ -225,6 +225,12 @@ impl Hub {
         addr.unwrap_or_else(|| panic!("the ready file names no peer_addr: {}", self.ready))
     }
 
+    /// The address of the port that a protocol has for itself.
+    pub fn port(&self, protocol: &str) -> SocketAddr {
+        let addr = self.ready["ports"][protocol].as_str().and_then(|addr| addr.parse().ok());
+        addr.unwrap_or_else(|| panic!("the ready file has no port for {protocol}: {}", self.ready))
+    }
+
     /// The address of a legacy listener.
     pub fn legacy_addr(&self, system: &str) -> SocketAddr {
         let addr = self.ready["doors"][system].as_str().and_then(|addr| addr.parse().ok());

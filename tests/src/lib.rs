@@ -6,6 +6,7 @@
 //! run the whole workspace and not this package alone; otherwise the tests run old binaries.
 
 pub mod binaries;
+pub mod brokers;
 pub mod canary;
 pub mod client;
 pub mod cluster;
@@ -15,6 +16,7 @@ pub mod hub;
 pub mod network;
 mod nobody;
 mod noise;
+pub mod others;
 pub mod postgres;
 pub mod process;
 pub mod program;

@@ -34,6 +34,7 @@ pub struct PidFile {
 }
 
 /// What a pid file says.
+#[allow(clippy::large_enum_variant)] // there is one, for a moment
 pub enum Found {
     /// No hub is running. `stale` if a crashed run left the file.
     Nobody {

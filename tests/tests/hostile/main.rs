@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 
+mod brokers;
 mod bytes;
 mod churn;
 mod computing;

@@ -1,7 +1,5 @@
 //! The numbers of the MQTT specification: kinds of packets, properties and reason codes.
 
-#![allow(missing_docs)] // the specification has them under these names
-
 use hubbub_shared::refusal::{Code, Refusal};
 use std::borrow::Cow;
 

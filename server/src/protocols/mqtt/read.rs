@@ -73,7 +73,6 @@ pub struct Properties<'a>(pub Vec<(u8, Value<'a>)>);
 
 /// The value of a property.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(missing_docs)]
 pub enum Value<'a> {
     Number(u32),
     Text(&'a str),

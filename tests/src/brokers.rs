@@ -1,0 +1,192 @@
+//! Clients of MQTT and NATS that do only what a test tells them, packet by packet.
+
+use crate::{Hub, Socket};
+use serde_json::{json, Value};
+
+/// An MQTT packet.
+pub fn packet(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let (body, mut out) = (parts.concat(), vec![kind]);
+    let mut length = body.len();
+    while length >= 0x80 {
+        out.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    out.push(length as u8);
+    [out, body].concat()
+}
+
+/// A string of MQTT.
+pub fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+/// What a client of MQTT 5 says first.
+#[derive(Clone, Copy, Default)]
+pub struct Connect<'a> {
+    /// Its client id.
+    pub id: &'a str,
+    /// For how many seconds its session stays. With 0, it starts clean.
+    pub expiry_s: u8,
+    /// Its keep-alive.
+    pub keep_alive_s: u8,
+    /// More properties.
+    pub properties: &'a [u8],
+    /// The topic of its will, and the delay in seconds.
+    pub will: Option<(&'a str, u8)>,
+    /// Its token.
+    pub token: &'a str,
+}
+
+impl Connect<'_> {
+    /// Connects to the client port.
+    pub fn to(self, hub: &Hub) -> Mqtt {
+        let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
+        let head =
+            [5, flags, 0, self.keep_alive_s, 5 + self.properties.len() as u8, 0x11, 0, 0, 0, self.expiry_s];
+        let will = self
+            .will
+            .map(|(topic, delay_s)| [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat());
+        let mut client = Mqtt { socket: hub.socket(), was_there: false, code: 0 };
+        client.socket.send(packet(
+            0x10,
+            &[
+                &text("MQTT"),
+                &head,
+                self.properties,
+                &text(self.id),
+                &will.unwrap_or_default(),
+                &text(self.token),
+            ],
+        ));
+        let answer = client.expect(0x20);
+        Mqtt { was_there: answer[0] == 1, code: answer[1], ..client }
+    }
+}
+
+/// A client of MQTT 5.
+pub struct Mqtt {
+    /// Its connection.
+    pub socket: Socket,
+    /// Whether its session was there before.
+    pub was_there: bool,
+    /// The reason code of `CONNACK`.
+    pub code: u8,
+}
+
+/// A message that it has received.
+#[derive(Debug, PartialEq)]
+pub struct Message {
+    /// The topic, a space, and the payload.
+    pub text: String,
+    /// The flags: 8 for a repetition, twice the QoS, and 1 for a retained one.
+    pub flags: u8,
+    /// The packet id.
+    pub packet: [u8; 2],
+}
+
+impl Mqtt {
+    /// The body of the next packet, which must begin with this byte.
+    #[track_caller]
+    pub fn expect(&mut self, kind: u8) -> Vec<u8> {
+        let (found, body) = self.packet();
+        assert_eq!(found, kind, "{}", body.escape_ascii());
+        body
+    }
+
+    fn packet(&mut self) -> (u8, Vec<u8>) {
+        let (kind, mut length) = (self.socket.bytes(1)[0], 0);
+        for shift in [0, 7, 14, 21] {
+            let byte = self.socket.bytes(1)[0];
+            length |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                break;
+            }
+        }
+        (kind, self.socket.bytes(length))
+    }
+
+    /// Subscribes, and returns the reason code.
+    #[track_caller]
+    pub fn subscribe(&mut self, filter: &str, options: u8) -> u8 {
+        self.socket.send(packet(0x82, &[&[0, 1, 0], &text(filter), &[options]]));
+        self.expect(0x90)[3]
+    }
+
+    /// Publishes with QoS 1, and returns the reason code.
+    #[track_caller]
+    pub fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> u8 {
+        self.socket.send(packet(0x32 | u8::from(retain), &[&text(topic), &[0, 1, 0], payload.as_bytes()]));
+        self.expect(0x40).get(2).copied().unwrap_or(0)
+    }
+
+    /// The next message. It is not acknowledged.
+    #[track_caller]
+    pub fn message(&mut self) -> Message {
+        let (kind, body) = self.packet();
+        assert_eq!(kind & 0xf0, 0x30, "{}", body.escape_ascii());
+        let (topic, rest) = body[2..].split_at(body[1].into());
+        let (packet, rest) = if kind & 6 > 0 { ([rest[0], rest[1]], &rest[2..]) } else { ([0; 2], rest) };
+        let text = [topic, &rest[1 + usize::from(rest[0])..]].map(String::from_utf8_lossy).join(" ");
+        Message { text, flags: kind & 0x0f, packet }
+    }
+
+    /// The text of the next message, which is acknowledged if it has QoS 1.
+    #[track_caller]
+    pub fn take(&mut self) -> String {
+        let message = self.message();
+        if message.flags & 6 == 2 {
+            self.socket.send(packet(0x40, &[&message.packet]));
+        }
+        message.text
+    }
+
+    /// Checks that the answer to a ping comes next.
+    #[track_caller]
+    pub fn nothing_more(&mut self) {
+        self.socket.send([0xc0, 0]);
+        self.expect(0xd0);
+    }
+
+    /// Says goodbye, and waits until the hub has closed the connection.
+    pub fn leave(mut self) {
+        self.socket.send([0xe0, 0]);
+        self.socket.rest();
+    }
+}
+
+/// A client of NATS.
+pub struct Nats {
+    /// Its connection.
+    pub socket: Socket,
+    /// What the server said first.
+    pub info: Value,
+}
+
+impl Nats {
+    /// Connects, with a token unless that is empty.
+    pub fn to(hub: &Hub, token: &str) -> Nats {
+        let mut nats = Nats { socket: Socket::connect(hub.port("nats")), info: Value::Null };
+        nats.next_info();
+        let options = json!({"verbose": false, "pedantic": false, "headers": true, "no_responders": true, "auth_token": token});
+        nats.socket.send(format!("CONNECT {options}\r\n"));
+        nats
+    }
+
+    /// Reads an `INFO`.
+    pub fn next_info(&mut self) -> &Value {
+        self.info = serde_json::from_str(&self.socket.must_line()["INFO".len()..]).expect("it is JSON");
+        &self.info
+    }
+
+    /// Sends lines and a ping, and returns the lines before its answer. Both are separated by `|`.
+    pub fn say(&mut self, lines: &str) -> String {
+        self.socket.send(format!("{lines}|PING|").replace('|', "\r\n"));
+        let lines = std::iter::from_fn(|| Some(self.socket.line()?.trim_end().to_owned()));
+        lines.take_while(|line| line != "PONG").collect::<Vec<_>>().join("|")
+    }
+
+    /// The next lines, separated by `|`.
+    pub fn lines(&mut self, count: usize) -> String {
+        (0..count).map(|_| self.socket.must_line().trim_end().to_owned()).collect::<Vec<_>>().join("|")
+    }
+}

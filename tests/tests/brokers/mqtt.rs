@@ -1,0 +1,96 @@
+//! What MQTT's libraries hide: flow control, repetitions, time limits, and the frames of a WebSocket.
+
+use hubbub_tests::brokers::{packet, text, Connect};
+use hubbub_tests::{Encoding, Hub};
+
+#[test]
+fn no_more_messages_are_in_flight_than_the_client_wants() {
+    let hub = Hub::start();
+    let mut reader = Connect { properties: &[0x21, 0, 2], ..Connect::default() }.to(&hub);
+    reader.subscribe("a", 1);
+    let mut writer = Connect::default().to(&hub);
+    assert_eq!(["1", "2", "3"].map(|n| writer.publish("a", n, false)), [0; 3]);
+    let [_, second] = [(); 2].map(|()| reader.message());
+    reader.nothing_more();
+    reader.socket.send(packet(0x40, &[&second.packet]));
+    assert_eq!(reader.take(), "a 3");
+}
+
+#[test]
+fn a_silent_client_is_closed_and_its_will_is_published() {
+    let hub = Hub::start();
+    let mut reader = Connect::default().to(&hub);
+    reader.subscribe("will", 0);
+    let mut silent = Connect { keep_alive_s: 1, will: Some(("will", 0)), ..Connect::default() }.to(&hub);
+    assert_eq!((silent.expect(0xe0)[0], &*reader.take()), (0x8d, "will gone"));
+}
+
+#[test]
+fn the_will_of_a_connection_comes_before_the_messages_of_the_one_that_takes_over() {
+    let hub = Hub::start();
+    let mut reader = Connect::default().to(&hub);
+    reader.subscribe("state", 0);
+    let sensor = Connect { id: "sensor", will: Some(("state", 0)), ..Connect::default() };
+    let (mut old, mut new) = (sensor.to(&hub), sensor.to(&hub));
+    new.publish("state", "here", false);
+    assert_eq!(old.expect(0xe0)[0], 0x8e);
+    assert_eq!([reader.take(), reader.take()], ["state gone", "state here"]);
+}
+
+#[test]
+fn more_retained_messages_arrive_than_a_queue_holds() {
+    let (hub, payload) = (Hub::start(), "x".repeat(4_000));
+    let mut writer = Connect::default().to(&hub);
+    (0..3_000).for_each(|n| {
+        writer.socket.send(packet(0x33, &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()]))
+    });
+    (0..3_000).for_each(|_| drop(writer.expect(0x40)));
+    for qos in [0, 1] {
+        let mut reader = Connect::default().to(&hub);
+        reader.subscribe("#", qos);
+        (0..3_000).for_each(|n| assert_eq!(reader.take(), format!("a/{n:04} {payload}")));
+        reader.nothing_more();
+    }
+}
+
+#[test]
+fn acknowledgements_keep_their_order_while_a_kept_channel_waits_for_the_disk() {
+    let hub = Hub::with(["--keep", "kept=1d"]);
+    let mut writer = Connect::default().to(&hub);
+    let publish = |n: u8| packet(0x32, &[&text(["kept", "recent"][usize::from(n % 2)]), &[0, n, 0], b"x"]);
+    writer.socket.send((1..=100).flat_map(publish).collect::<Vec<u8>>());
+    (1..=100).for_each(|n| assert_eq!(writer.expect(0x40)[1], n));
+    assert_eq!(hub.client(Encoding::Text).ask("history kept").rows().len(), 50);
+}
+
+const UPGRADE: [&str; 3] = ["Upgrade: websocket", "Sec-WebSocket-Key: a", "Sec-WebSocket-Protocol: mqtt"];
+
+#[test]
+fn the_frames_of_a_websocket_may_cut_packets_anywhere() {
+    let hub = Hub::start();
+    let message = packet(0x30, &[&text("a"), b"hi"]);
+    let all = [
+        packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
+        packet(0x82, &[b"\0\x01\0\x01a\0"]),
+        message.clone(),
+    ]
+    .concat();
+    for length in [1, 5, all.len()] {
+        let mut socket = hub.stream("/mqtt", &UPGRADE);
+        all.chunks(length)
+            .for_each(|part| socket.send([&[0x82, 0x80 | part.len() as u8, 0, 0, 0, 0], part].concat()));
+        let expected = [b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07", &message[..]].concat();
+        assert_eq!(socket.bytes(expected.len()), expected);
+    }
+}
+
+#[test]
+fn a_page_of_another_origin_cannot_open_the_websocket() {
+    let hub = Hub::start();
+    for start in ["GET /mqtt", "GET /"] {
+        assert_eq!(
+            hub.http(start, &[&UPGRADE[..], &["Origin: http://evil.example"]].concat(), "").code(),
+            40301
+        );
+    }
+}

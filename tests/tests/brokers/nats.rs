@@ -1,0 +1,63 @@
+//! What NATS clients get of the hub: its services, its other servers, and its kept channels.
+
+use crate::PORTS;
+use hubbub_tests::brokers::Nats;
+use hubbub_tests::{hub, Cluster, Encoding, Hub};
+use serde_json::json;
+
+#[test]
+fn errors_of_services_cross_in_both_directions() {
+    let hub = Hub::with(PORTS);
+    let (mut nats, mut native) = (Nats::to(&hub, ""), hub.client(Encoding::Json));
+    assert!(nats.say("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x").contains("|Nats-Service-Error-Code: 400|"));
+    assert!(nats.say("PUB $JS.API.INFO _INBOX.a 0|").contains("JetStream not enabled"));
+    nats.say("SUB add q 2|SUB $SRV.PING 3");
+    native.say("request add 1");
+    let request = nats.lines(2);
+    nats.say(&format!(
+        "HPUB {} 36 36|NATS/1.0|Nats-Service-Error: no|||UNSUB 2",
+        request.split(' ').nth(3).unwrap()
+    ));
+    assert_eq!(native.reply("request").refusal(), ("internal", "add: no".to_owned()));
+    assert_eq!(native.ask("request add 1").code(), "no-responders");
+}
+
+#[test]
+fn replies_leave_no_channels_behind_on_any_server() {
+    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    cluster.wait_joined();
+    let [mut asker, mut replier] = [0, 1].map(|at| Nats::to(cluster.hub(at), ""));
+    asker.say("SUB _INBOX.a.* 1");
+    cluster.wait_joined();
+    for n in 0..100 {
+        replier.say(&format!("PUB _INBOX.a.{n} 1|x"));
+        assert_eq!(asker.lines(2), format!("MSG _INBOX.a.{n} 1 1|x"));
+    }
+    assert!(cluster.hubs().iter().all(|hub| hub.stat("channels") < 20));
+}
+
+#[test]
+fn clients_hear_of_new_servers_and_that_theirs_stops() {
+    let cluster = Cluster::with(1, |_, hub| hub.args(PORTS));
+    let mut client = Nats::to(cluster.hub(0), "");
+    client.say(r#"CONNECT {"protocol":1}"#);
+    let other = cluster.of(1).start();
+    assert_eq!(client.next_info()["connect_urls"], json!([cluster.hub(0).port("nats"), other.port("nats")]));
+    cluster.hub(0).terminate();
+    while client.next_info()["ldm"] != true {}
+    assert_eq!(client.info["connect_urls"], json!([other.port("nats")]));
+    assert!(
+        !client.socket.rest_lines().concat().contains("-ERR"),
+        "libraries do not come back after an error"
+    );
+}
+
+#[test]
+fn a_flush_waits_for_kept_channels() {
+    let data = tempfile::tempdir().unwrap();
+    let start = || hub::builder().args(PORTS).args(["--keep", ">=1d"]).data_dir(data.path()).start();
+    let hub = start();
+    assert_eq!(Nats::to(&hub, "").say(&"PUB a 1|x|PUB b 1|x|".repeat(50)), "");
+    hub.kill();
+    assert_eq!(start().client(Encoding::Text).ask("history b").rows().len(), 50);
+}

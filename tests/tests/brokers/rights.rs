@@ -1,0 +1,95 @@
+//! The rules count on every way that MQTT and NATS have to a message.
+
+use crate::PORTS;
+use hubbub_tests::brokers::{Connect, Nats};
+use hubbub_tests::{Client, Hub};
+
+const REFUSED: u8 = 0x87;
+
+/// A hub where Ann and Bob may use `team.>`, and its admin.
+fn team() -> (Hub, Client) {
+    let hub = Hub::with(PORTS);
+    let mut admin = hub.operator();
+    for line in [
+        "account add root role=admin",
+        "account add ann can=read-write=team.>",
+        "account add bob can=read-write=team.>",
+        "deny everyone >",
+    ] {
+        admin.ask(line).ok();
+    }
+    (hub, admin)
+}
+
+fn token(admin: &mut Client, of: &str) -> String {
+    admin.ask(&format!("token create {of}")).json()["token"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn strangers_stay_out() {
+    let (hub, _) = team();
+    for token in ["", "tk_wrong"] {
+        assert_eq!(Connect { token, ..Connect::default() }.to(&hub).code, REFUSED);
+        assert_eq!(Nats::to(&hub, token).lines(1), "-ERR 'Authorization Violation'");
+    }
+}
+
+#[test]
+fn mqtt_clients_read_and_write_only_what_they_may() {
+    let (hub, mut admin) = team();
+    let ann = Connect { token: &token(&mut admin, "ann"), ..Connect::default() };
+    let (mut root, mut client) = (Connect { token: &hub.token(), ..ann }.to(&hub), ann.to(&hub));
+    assert_eq!(Connect { will: Some(("secret", 0)), ..ann }.to(&hub).code, REFUSED);
+    assert_eq!(client.publish("secret", "x", true), REFUSED);
+    root.subscribe("secret", 0);
+    for filter in ["secret", "#", "+/a", "$share/g/secret", "$sys/#"] {
+        assert_eq!(client.subscribe(filter, 0), REFUSED, "{filter}");
+    }
+    // `team` itself is not among hers, neither retained nor live.
+    root.publish("team", "retained", true);
+    assert_eq!(client.subscribe("team/#", 0), 0);
+    root.publish("team", "live", false);
+    client.nothing_more();
+    admin.ask("account delete ann").ok();
+    assert_eq!(client.expect(0xe0)[0], REFUSED);
+}
+
+#[test]
+fn a_session_gives_nobody_more_than_the_rules_do() {
+    let (hub, mut admin) = team();
+    let ann = Connect { id: "app", expiry_s: 255, token: &token(&mut admin, "ann"), ..Connect::default() };
+    let mut app = ann.to(&hub);
+    assert_eq!(["team/a", "team/b"].map(|filter| app.subscribe(filter, 1)), [1, 1]);
+    app.leave();
+    let publish = |admin: &mut Client| {
+        ["a", "b"].map(|name| admin.ask(&format!("publish team.{name} x")).json()["subscribers"].clone())
+    };
+    publish(&mut admin);
+    assert!(!Connect { token: &token(&mut admin, "bob"), ..ann }.to(&hub).was_there);
+    let mut narrow = Connect { token: &token(&mut admin, "ann can=read=team.b"), ..ann }.to(&hub);
+    publish(&mut admin);
+    assert_eq!([narrow.take(), narrow.take()], ["team/b x"; 2]);
+    narrow.nothing_more();
+    admin.ask("deny ann team.b").ok();
+    hubbub_tests::wait::until("the subscription to end", || (publish(&mut admin) == [0, 0]).then_some(()));
+}
+
+#[test]
+fn nats_clients_read_and_write_only_what_they_may() {
+    let (hub, mut admin) = team();
+    let mut client = Nats::to(&hub, &token(&mut admin, "ann"));
+    let refused =
+        |what: &str, subject: &str| format!("-ERR 'Permissions Violation for {what} to \"{subject}\"'");
+    for subject in ["secret", ">", "*.a", "_INBOX.>", "$sys.>"] {
+        assert_eq!(client.say(&format!("SUB {subject} g 1")), refused("Subscription", subject));
+    }
+    assert_eq!(client.say("PUB secret 0|"), refused("Publish", "secret"));
+    assert!(client.say("SUB team.* 1|PUB fibonacci team.in 1|7").contains("Nats-Service-Error-Code: 403"));
+    admin.ask("allow ann %24SRV.> read-write").ok();
+    assert!(!client.say("PUB $SRV.PING team.in 0||SUB $SRV.PING 2|SUB team.add q 3").contains("fibonacci"));
+    assert_eq!(admin.ask("request team.add 1").code(), "no-such-service");
+    admin.ask("deny ann team.b").ok();
+    assert_eq!(client.lines(1), refused("Subscription", "team.*"));
+    admin.ask("account delete ann").ok();
+    assert_eq!(client.lines(1), "-ERR 'Authorization Violation'");
+}

@@ -1,0 +1,134 @@
+//! Persistent sessions and retained messages of MQTT: across connections, restarts and servers.
+
+use hubbub_tests::brokers::{packet, text, Connect};
+use hubbub_tests::{on_every_store, wait, Cluster, Disk, Encoding, Hub};
+
+const APP: Connect<'_> =
+    Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
+
+on_every_store!(what_was_acknowledged_survives_a_kill, what_was_in_flight_goes_on_after_a_restart);
+
+fn what_was_acknowledged_survives_a_kill(disk: &Disk) {
+    let hub = disk.hub().start();
+    let (mut app, mut sensor) = (APP.to(&hub), Connect { id: "sensor", ..APP }.to(&hub));
+    app.subscribe("a/#", 1);
+    app.leave();
+    for (topic, payload) in [("state/a", "on"), ("state/b", "on"), ("state/b", "")] {
+        sensor.publish(topic, payload, true);
+    }
+    let exactly_once = packet(0x34, &[&text("a"), &[0, 7, 0], b"before"]);
+    sensor.socket.send(&exactly_once);
+    sensor.expect(0x50);
+    hub.kill();
+
+    let hub = disk.hub().start();
+    let mut sensor = Connect { id: "sensor", ..APP }.to(&hub);
+    sensor.socket.send([exactly_once, packet(0x62, &[&[0, 7]])].concat());
+    assert_eq!([sensor.expect(0x50), sensor.expect(0x70)], [[0, 7]; 2]);
+    hub.client(Encoding::Text).ask("publish a.b after").ok();
+    let mut app = APP.to(&hub);
+    assert_eq!((app.was_there, &*app.take(), &*app.take()), (true, "a before", "a/b after"));
+    app.subscribe("state/+", 0);
+    assert_eq!(app.take(), "state/a on");
+    app.nothing_more();
+}
+
+fn what_was_in_flight_goes_on_after_a_restart(disk: &Disk) {
+    let mut hub = disk.hub().start();
+    let mut app = APP.to(&hub);
+    app.subscribe("a", 2);
+    let [received, unanswered] = ["1", "2"].map(|n| {
+        hub.client(Encoding::Text).ask(&format!("publish a {n}")).ok();
+        app.message()
+    });
+    app.socket.send(packet(0x50, &[&received.packet]));
+    app.expect(0x62);
+    hub.terminate();
+    assert_eq!(app.expect(0xe0)[0], 0x8b);
+    hub.wait_end();
+
+    let hub = disk.hub().start();
+    let mut app = APP.to(&hub);
+    assert_eq!(app.expect(0x62), received.packet);
+    let again = app.message();
+    assert_eq!((&*again.text, again.flags, again.packet), ("a 2", 8 | 4, unanswered.packet));
+}
+
+#[test]
+fn sessions_and_messages_expire_and_a_client_that_is_back_in_time_has_no_will() {
+    let hub = Hub::start();
+    let (mut app, mut reader) = (APP.to(&hub), Connect::default().to(&hub));
+    app.subscribe("a", 1);
+    app.leave();
+    reader.subscribe("will/+", 0);
+    reader.socket.send(packet(0x33, &[&text("a"), &[0, 1, 5, 0x02, 0, 0, 0, 1], b"for a second"]));
+    reader.expect(0x40);
+    let back = Connect { id: "back", will: Some(("will/back", 1)), ..APP };
+    let _both = (back.to(&hub), back.to(&hub));
+    let short = Connect { id: "short", expiry_s: 2, will: Some(("will/short", 200)), ..APP };
+    drop(short.to(&hub));
+    assert_eq!(reader.take(), "will/short gone");
+    assert!(!short.to(&hub).was_there);
+    let mut app = APP.to(&hub);
+    app.subscribe("a", 1);
+    app.nothing_more();
+}
+
+#[test]
+fn a_session_keeps_its_first_ten_thousand_messages() {
+    let hub = Hub::start();
+    let (mut app, mut writer) = (APP.to(&hub), hub.client(Encoding::Text));
+    app.subscribe("a", 1);
+    app.leave();
+    writer.ask("quiet on").ok();
+    writer.socket().send((0..10_100).map(|n| format!("publish a {n}\n")).collect::<String>());
+    writer.ask("ping").ok();
+    hub.logged("the queue of an MQTT session is full");
+    let mut app = APP.to(&hub);
+    (0..10_000).for_each(|n| assert_eq!(app.take(), format!("a {n}")));
+    app.nothing_more();
+}
+
+#[test]
+fn a_session_moves_to_the_server_where_its_client_connects() {
+    let cluster = Cluster::joined(2);
+    let mut first = APP.to(cluster.hub(0));
+    first.subscribe("a", 1);
+    cluster.client(1, Encoding::Text).ask("publish a unanswered").ok();
+    first.message();
+    let mut second = APP.to(cluster.hub(1));
+    assert_eq!((first.expect(0xe0)[0], &*second.take()), (0x8e, "a unanswered"));
+    cluster.client(0, Encoding::Text).ask("publish a next").ok();
+    assert_eq!(second.take(), "a next");
+    second.nothing_more();
+    let _clean = Connect { expiry_s: 0, ..APP }.to(cluster.hub(0));
+    assert_eq!(second.expect(0xe0)[0], 0x8e);
+}
+
+#[test]
+fn the_other_servers_collect_for_a_session_whose_server_is_gone() {
+    for end in [Cluster::terminate, Cluster::kill] {
+        let mut cluster = Cluster::joined(3);
+        let mut app = APP.to(cluster.hub(0));
+        app.subscribe("a", 1);
+        cluster.wait_joined();
+        end(&mut cluster, 0);
+        for at in [1, 2] {
+            let mut client = cluster.client(at, Encoding::Json);
+            wait::until("the session", || (client.ask("stats").json()["subscriptions"] == 1).then_some(()));
+            client.ask("publish a missed").ok();
+        }
+        Connect::default().to(cluster.hub(1)).publish("state", "on", true);
+        let mut app = APP.to(cluster.hub(2));
+        assert_eq!([app.take(), app.take()], ["a missed"; 2]);
+        // It comes back with an old record of the session, which must not count.
+        cluster.restart(0);
+        cluster.wait_joined();
+        let mut late = Connect::default().to(cluster.hub(0));
+        late.subscribe("state", 0);
+        assert_eq!(late.take(), "state on");
+        late.publish("a", "live", false);
+        assert_eq!(app.take(), "a live");
+        app.nothing_more();
+    }
+}

@@ -1,0 +1,112 @@
+//! MQTT and NATS clients that send nonsense, or hoard.
+
+use super::{endure, SLACK};
+use hubbub_tests::brokers::{packet, text, Connect, Nats};
+use hubbub_tests::{noise, Hub, Socket};
+
+const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];
+
+/// Packets, and the reason code with which each ends the connection.
+const MQTT: &[(&[u8], u8)] = &[
+    (b"\x30\xff\xff\xff\x7f", 0x95),
+    (b"\x30\xff\xff\xff\xff\x01", 0x81),
+    (b"\x00\x00", 0x81),
+    (b"\x20\x02\0\0", 0x81),
+    (b"\xc0\x01\0", 0x81),
+    (b"\x36\x06\0\x01a\0\x01\0", 0x81),
+    (b"\x32\x06\0\x01a\0\0\0", 0x82),
+    (b"\x30\x03\xff\xffa", 0x81),
+    (b"\x30\x04\0\x01\xff\0", 0x81),
+    (b"\x30\x04\0\x01#\0", 0x90),
+    (b"\x30\x04\0\x01\0\0", 0x90),
+    (b"\x30\x03\0\0\0", 0x90),
+    (b"\x30\x04\0\x01a\x7f", 0x81),
+    (b"\x30\x08\0\x01a\x04\x01\x01\x01\x01", 0x82),
+    (b"\x30\x06\0\x01a\x02\x0b\x01", 0x81),
+    (b"\x30\x06\0\0\x03\x23\0\x01", 0x82),
+    (b"\x30\x07\0\x01a\x03\x23\xff\xff", 0x94),
+    (b"\x80\x07\0\x01\0\0\x01a\0", 0x81),
+    (b"\x82\x03\0\x01\0", 0x81),
+    (b"\x82\x07\0\x01\0\0\x01a\x03", 0x81),
+    (b"\x10\x0d\0\x04MQTT\x05\x02\0\0\0\0\0", 0x82),
+    (b"\xe0\x07\0\x05\x11\0\0\0\x01", 0x82),
+];
+
+/// Lines, and how the error begins.
+const NATS: &[(&[u8], &str)] = &[
+    (b"PUB a -1\r\n", "Parser Error: expected PUB"),
+    (b"PUB a 99999999999999999999\r\n", "Parser Error: expected PUB"),
+    (b"PUB a 18446744073709551615\r\n", "Maximum Payload"),
+    (b"PUB a 1\r\nxx\r\n", "Parser Error: a payload"),
+    (b"HPUB a 9 1\r\nx\r\n", "Parser Error: expected PUB"),
+    (b"HPUB a 1 1\r\nx\r\n", "Permissions Violation for Publish to \"a\" (bad-argument"),
+    (b"PUB \xff 0\r\n\r\n", "Parser Error: a line"),
+    (b"SUB a\r\n", "Parser Error: expected SUB"),
+    (b"UNSUB 1 x\r\n", "Parser Error: expected UNSUB"),
+    (b"CONNECT [[\r\n", "Parser Error: CONNECT"),
+    (b"POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n", "Unknown Protocol Operation"),
+    (&[b'x'; 5000], "Maximum Control Line"),
+];
+
+#[test]
+fn malformed_packets_are_refused_with_their_reason() {
+    endure(&Hub::with(PORTS), SLACK, |hub| {
+        for (bytes, code) in MQTT {
+            let mut client = Connect::default().to(hub);
+            client.socket.send(bytes);
+            assert_eq!(client.expect(0xe0)[0], *code, "{}", bytes.escape_ascii());
+        }
+        for (bytes, error) in NATS {
+            let mut client = Nats::to(hub, "");
+            client.socket.send(bytes);
+            let line = client.lines(1);
+            assert!(line.starts_with(&format!("-ERR '{error}")), "{line}");
+        }
+        let mut client = Connect::default().to(hub);
+        for filter in ["", "a#", "#/a", "a/+b", "$share/g", "$share//a", &"a/".repeat(20)] {
+            assert_eq!(client.subscribe(filter, 0), 0x8f, "{filter}");
+        }
+    });
+}
+
+#[test]
+fn damaged_conversations_harm_nobody() {
+    let seeds: [(&str, &[u8]); 2] = [
+        ("mqtt", include_bytes!("../../../fuzz/seeds/mqtt/session")),
+        ("nats", include_bytes!("../../../fuzz/seeds/nats/session")),
+    ];
+    endure(&Hub::with(PORTS), SLACK, |hub| {
+        for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {
+            let (mut bytes, mut socket) = (seed.to_vec(), Socket::connect(hub.port(protocol)));
+            noise(round, 4)
+                .chunks(2)
+                .for_each(|damage| bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8));
+            socket.send(bytes);
+            socket.finish();
+            socket.rest();
+        }
+        assert!(!hub.log().contains("panicked"));
+    });
+}
+
+#[test]
+fn a_client_that_acknowledges_nothing_is_closed() {
+    endure(&Hub::start(), 2 * SLACK, |hub| {
+        let mut reader = Connect { properties: &[0x21, 0, 1], ..Connect::default() }.to(hub);
+        reader.subscribe("a", 1);
+        let (mut writer, payload) = (Connect::default().to(hub), "x".repeat(100_000));
+        assert!((0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10), "it is still subscribed");
+        reader.message();
+        assert_eq!(reader.expect(0xe0)[0], 0x97);
+    });
+}
+
+#[test]
+fn retained_messages_have_a_limit_and_can_be_deleted_at_it() {
+    endure(&Hub::with(["--max-memory", "128MiB"]), 128 << 20, |hub| {
+        let (mut writer, payload) = (Connect::default().to(hub), "x".repeat(100_000));
+        assert!((0..1_000).any(|n| writer.publish(&n.to_string(), &payload, true) == 0x97));
+        writer.socket.send(packet(0x31, &[&text("0"), &[0]]));
+        assert!(writer.publish("a", &payload, true) < 0x80);
+    });
+}
