@@ -49,9 +49,9 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
         "nchan-ws" => frame(&text),
         "hubbub-json" => format!("{object}\n").into_bytes(),
         "hubbub-frame" => [&(object.len() as u32).to_be_bytes()[..], object.as_bytes()].concat(),
-        "nats" | "nats-ws" => format!("MSG c000001 7 {length}\r\n{text}\r\n").into_bytes(),
+        "nats" | "nats-ws" | "hubbub-nats" => format!("MSG c000001 7 {length}\r\n{text}\r\n").into_bytes(),
         "redis" => format!("*3\r\n$7\r\nmessage\r\n$7\r\nc000001\r\n${length}\r\n{text}\r\n").into_bytes(),
-        "mosquitto" => {
+        "mosquitto" | "hubbub-mqtt" => {
             let mut out = Vec::new();
             protocol(key).publish("c000001", payload, &mut out);
             out

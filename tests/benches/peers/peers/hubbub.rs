@@ -11,6 +11,19 @@ pub const TEXT_PEER: Peer = peer("hubbub-text", "hubbubd, text", &Text);
 pub const JSON_PEER: Peer = peer("hubbub-json", "hubbubd, JSON", &Json { frames: false });
 pub const FRAME_PEER: Peer = peer("hubbub-frame", "hubbubd, frames", &Json { frames: true });
 
+pub const MQTT_PEER: Peer = Peer {
+    features: &[Feature::Relays],
+    ..peer("hubbub-mqtt", "hubbubd, MQTT", super::mosquitto::PEER.protocol)
+};
+pub const NATS_PEER: Peer = Peer {
+    configure: |command, place| {
+        command.args(["--nats", &format!("127.0.0.1:{}", place.port)]);
+        configure(command, &Place { port: 0, ..*place })
+    },
+    features: &[Feature::Relays, Feature::Clusters],
+    ..peer("hubbub-nats", "hubbubd, NATS", super::nats::PEER.protocol)
+};
+
 const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Protocol) -> Peer {
     Peer {
         key,

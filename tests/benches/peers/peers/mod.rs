@@ -69,6 +69,7 @@ pub struct Place<'a> {
 }
 
 /// What one of two servers knows of the other.
+#[derive(Clone, Copy)]
 pub struct Pair<'a> {
     /// A folder of both.
     pub shared: &'a Path,
@@ -100,6 +101,8 @@ pub const PEERS: &[Peer] = &[
     hubbub::TEXT_PEER,
     hubbub::JSON_PEER,
     hubbub::FRAME_PEER,
+    hubbub::MQTT_PEER,
+    hubbub::NATS_PEER,
     nats::PEER,
     nats::TLS_PEER,
     redis::PEER,
