@@ -179,7 +179,7 @@ fn async_nats() {
         let (say, lines) = std::sync::mpsc::channel();
         runtime.spawn(with_async_nats(
             certificate.to_owned(),
-            format!("tls://127.0.0.1:{port}"),
+            format!("tls://localhost:{port}"),
             move |line| say.send(line.to_owned()).unwrap(),
         ));
         Some(move || lines.recv_timeout(wait::PATIENCE).unwrap())

@@ -1,6 +1,6 @@
 //! The hub's services as NATS knows services: replies, errors in headers, and the answers to `$SRV`. Pure.
 
-use super::write::{one_line, push_own, NO_RESPONDERS};
+use super::write::{one_line, push_own};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::ServiceInfo;
@@ -67,7 +67,8 @@ impl Waiting {
     /// Appends that nobody will answer.
     pub fn push_nobody(&self, out: &mut Vec<u8>) {
         if self.no_responders {
-            push_own(&self.address, NO_RESPONDERS, Payload::Text(""), out);
+            let headers = format!("NATS/1.0 503\r\nNats-Subject: {}\r\n\r\n", self.subject);
+            push_own(&self.address, &headers, Payload::Text(""), out);
         }
     }
 

@@ -5,9 +5,6 @@ use crate::translate::{publishers_name, unpack, SUBJECTS};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::refusal::{Code, Refusal};
 
-/// The headers of the reply to a request that nobody has received.
-pub const NO_RESPONDERS: &str = "NATS/1.0 503\r\n\r\n";
-
 /// Appends a message. A client that does not know headers gets none.
 #[inline]
 pub fn push_message(message: &MessageRef<'_>, sid: &str, takes_headers: bool, out: &mut Vec<u8>) {
