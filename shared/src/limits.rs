@@ -95,7 +95,7 @@ pub const MAX_SCHEDULED_BY_ADDRESS: usize = 8 << 20;
 /// Bytes of retained messages and stored sessions together, or an eighth of the memory limit if that is less; over it:
 /// `too-many`. A guess: every server has all of them in memory.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;
-/// Deletions of those that servers remember, so that one that was away does not bring them back. A guess; the oldest are
+/// Deletions of each kind of those that servers remember, so that one that was away does not bring them back. A guess; the oldest are
 /// forgotten.
 pub const MAX_DELETED_VALUES: usize = 50_000;
 /// Messages that are stored for an MQTT session while its client is away; they may have as many bytes as a client's queue.

@@ -37,8 +37,9 @@ pub struct Values {
 #[derive(Default)]
 struct State {
     all: BTreeMap<Arc<str>, Value>,
-    /// The last deletions, in the order in which they came.
-    deleted: VecDeque<(Arc<str>, Value)>,
+    /// The last deletions of each kind, in the order in which they came. Keys are `PROTOCOL/KIND/…`: a kind that comes and goes
+    /// all the time must not push out the deletions of the others.
+    deleted: BTreeMap<String, VecDeque<(Arc<str>, Value)>>,
     /// The size of all that are not deleted.
     bytes: usize,
     untold: BTreeSet<Arc<str>>,
@@ -135,16 +136,19 @@ impl Values {
         inside.filter_map(|(key, value)| Some((key.clone(), value.text.clone()?))).collect()
     }
 
-    /// Takes what was changed here, for the other servers.
+    /// Whether something was changed here that the other servers do not know.
     #[inline]
-    pub fn take_untold(&self) -> Vec<(Arc<str>, Value)> {
-        if !self.has_untold.load(Ordering::Acquire) {
-            return Vec::new();
-        }
-        let mut state = self.state.lock();
-        self.has_untold.store(false, Ordering::Release);
-        let keys = std::mem::take(&mut state.untold).into_iter();
-        keys.filter_map(|key| Some((key.clone(), state.all.get(&key)?.clone()))).collect()
+    pub fn has_untold(&self) -> bool {
+        self.has_untold.load(Ordering::Acquire)
+    }
+
+    /// Takes the next of that.
+    pub fn take_untold(&self) -> Option<(Arc<str>, Value)> {
+        let State { all, untold, .. } = &mut *self.state.lock();
+        let next = std::iter::from_fn(|| untold.pop_first())
+            .find_map(|key| Some((key.clone(), all.get(&key)?.clone())));
+        self.has_untold.store(!untold.is_empty(), Ordering::Release);
+        next
     }
 
     /// Takes the next key that another server has changed and that begins with `prefix`.
@@ -184,17 +188,20 @@ impl State {
             None => Arc::from(key),
         };
         let size = |text: &str| OVERHEAD + key.len() + text.len();
-        match &value.text {
-            Some(text) => self.bytes += size(text),
-            None => self.deleted.push_back((key.clone(), value.clone())),
-        }
+        self.bytes += value.text.as_deref().map_or(0, size);
         self.bytes -=
-            self.all.insert(key.clone(), value).and_then(|old| old.text).map_or(0, |old| size(&old));
-        if self.deleted.len() > MAX_DELETED_VALUES {
-            let (oldest, deletion) = self.deleted.pop_front()?;
+            self.all.insert(key.clone(), value.clone()).and_then(|old| old.text).map_or(0, |old| size(&old));
+        if value.text.is_some() {
+            return Some(key);
+        }
+        let deleted = self.deleted.entry(key.split('/').nth(1).unwrap_or_default().to_owned()).or_default();
+        deleted.push_back((key.clone(), value));
+        if deleted.len() > MAX_DELETED_VALUES {
+            let (oldest, deletion) = deleted.pop_front()?;
             if self.all.get(&oldest) == Some(&deletion) {
                 self.all.remove(&oldest);
                 self.heard.remove(&oldest);
+                self.untold.remove(&oldest);
                 self.unsaved.insert(oldest);
             }
         }
@@ -210,13 +217,14 @@ mod tests {
     #[test]
     fn deletions_take_no_room_and_the_oldest_are_forgotten() {
         let values = Values::new(&Limits::default());
+        [Some("x"), None].into_iter().for_each(|text| values.set("another/kind", text, 0));
         for n in 0..MAX_DELETED_VALUES as i64 + 1 {
             values.set(&n.to_string(), Some("x"), n);
             values.set(&n.to_string(), None, n);
         }
         assert_eq!(values.take_unsaved()[0], ("0".into(), None));
         let state = values.state.lock();
-        assert_eq!((state.bytes, state.all.len()), (0, MAX_DELETED_VALUES));
+        assert_eq!((state.bytes, state.all.len()), (0, MAX_DELETED_VALUES + 1));
     }
 
     proptest! {

@@ -287,9 +287,16 @@ impl Peers {
         }
     }
 
-    /// Sends a value that has changed here.
-    pub fn tell_value(&self, key: &str, value: &Value, batch: &mut Batch) {
-        self.send_all(&Control::Rows(vec![Row::value(key, value)]), batch);
+    /// Sends the values that have changed here, as long as the links have room. The rest follows after later batches. Without
+    /// links nothing is kept for later: a new link begins with all values.
+    pub fn tell_values(&self, hub: &Hub, batch: &mut Batch) {
+        let peers = self.all();
+        while !peers.iter().any(|peer| peer.outbox.is_filling()) {
+            let Some((key, value)) = hub.values.take_untold() else { return };
+            if self.any() {
+                self.send_all(&Control::Rows(vec![Row::value(&key, &value)]), batch);
+            }
+        }
     }
 
     /// Announces to all peers that the links are about to end.

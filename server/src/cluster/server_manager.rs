@@ -297,12 +297,12 @@ impl Observer for ServerManager {
     }
 
     fn batch_ends(&self, hub: &Hub, batch: &mut Batch) {
-        // Without links they are dropped: a new link begins with all values.
-        let values = hub.values.take_untold();
         if self.peers.any() {
             self.peers.tell_changes(hub, batch);
-            values.iter().for_each(|(key, value)| self.peers.tell_value(key, value, batch));
             self.peers.tell_committed(hub, batch);
+        }
+        if hub.values.has_untold() {
+            self.peers.tell_values(hub, batch);
         }
     }
 }
