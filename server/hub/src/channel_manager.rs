@@ -545,7 +545,8 @@ impl ChannelManager {
         while self.end_first(client, |subscription| subscription.number == number) {}
     }
 
-    fn end_first(&self, client: &Client, which: impl Fn(&Subscription) -> bool) -> bool {
+    /// Ends the first such subscription. Returns whether there was one.
+    pub fn end_first(&self, client: &Client, which: impl Fn(&Subscription) -> bool) -> bool {
         match client.unsubscribe(which) {
             Some(subscription) => {
                 self.leave(client, &subscription);

@@ -190,7 +190,7 @@ impl Subscription {
     }
 
     /// Whether one replaces the other.
-    fn is_same(&self, other: &Subscription) -> bool {
+    pub fn is_same(&self, other: &Subscription) -> bool {
         (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern
     }
 }

@@ -209,26 +209,20 @@ impl super::Server {
             if let Err(refusal) =
                 channels.subscribe_with(client, receiver, subscription.clone(), max, batch.now)
             {
-                self.restore(client, new[..n].iter().map(|new| &new.pattern), &before, batch);
+                self.restore(client, &new[..n], &before, batch);
                 return Err(refusal);
             }
         }
         Ok(())
     }
 
-    /// Undoes the subscriptions to some patterns.
-    fn restore<'a>(
-        &self,
-        client: &Arc<Client>,
-        patterns: impl Iterator<Item = &'a Pattern>,
-        before: &[Subscription],
-        batch: &Batch,
-    ) {
+    /// Undoes some subscriptions.
+    fn restore(&self, client: &Arc<Client>, new: &[Subscription], before: &[Subscription], batch: &Batch) {
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
-        for pattern in patterns {
-            match before.iter().find(|old| old.pattern == *pattern) {
+        for new in new {
+            match before.iter().find(|old| old.is_same(new)) {
                 Some(old) => drop(channels.subscribe(client, old.clone(), max, batch.now)),
-                None => drop(channels.unsubscribe(client, pattern)),
+                None => drop(channels.end_first(client, |known| known.is_same(new))),
             }
         }
     }
@@ -279,7 +273,7 @@ pub(super) fn subscribe(mut call: Call<'_>) -> Result<Outcome> {
             };
             let new: Vec<_> = part.iter().map(to).collect();
             if let Err(refusal) = server.subscribe(client, &new, batch) {
-                server.restore(client, patterns[..done].iter(), &before, batch);
+                server.restore(client, &patterns[..done].iter().map(to).collect::<Vec<_>>(), &before, batch);
                 return Some(Err(refusal));
             }
             done += part.len();
