@@ -328,6 +328,14 @@ impl ChannelManager {
         self.find(pattern.as_str()).map(|channel| channel.share()).unwrap_or_default()
     }
 
+    /// How many members a group has for a channel or pattern, on all servers.
+    pub fn members(&self, pattern: &Pattern, group: &str) -> u32 {
+        let there = self.remote.get(pattern.as_str()).map(|shares| shares.clone());
+        let there =
+            there.unwrap_or_else(|| self.matcher.remote(pattern)).into_iter().map(|there| there.share);
+        there.chain([self.share(pattern)]).filter_map(|share| share.groups.get(group).copied()).sum()
+    }
+
     /// Whether a client of any server is subscribed to a channel by its name.
     pub fn is_subscribed(&self, name: &str) -> bool {
         self.remote.contains_key(name)

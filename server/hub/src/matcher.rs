@@ -120,6 +120,12 @@ impl Matcher {
         node.map(|node| node.subscribers.read().share()).unwrap_or_default()
     }
 
+    /// The subscribers that other servers have for a pattern.
+    pub fn remote(&self, pattern: &Pattern) -> RemoteShares {
+        let node = self.tree.read().find(pattern);
+        node.map(|node| node.remote.read().clone()).unwrap_or_default()
+    }
+
     /// All patterns.
     pub fn all(&self) -> Vec<Pattern> {
         let mut found = Vec::new();

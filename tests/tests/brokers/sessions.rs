@@ -132,3 +132,20 @@ fn the_other_servers_collect_for_a_session_whose_server_is_gone() {
         app.nothing_more();
     }
 }
+
+#[test]
+fn a_member_that_is_away_collects_for_its_group_only_if_it_was_the_last() {
+    let cluster = Cluster::joined(2);
+    let last = Connect { id: "last", ..APP };
+    let (mut away, mut worker) = (APP.to(cluster.hub(0)), last.to(cluster.hub(0)));
+    assert_eq!([&mut away, &mut worker].map(|member| member.subscribe("$share/g/jobs/+", 1)), [1, 1]);
+    let mut writer = Connect::default().to(cluster.hub(1));
+    away.leave();
+    for _ in 0..4 {
+        writer.publish("jobs/a", "now", false);
+        assert_eq!(worker.take(), "jobs/a now");
+    }
+    worker.leave();
+    writer.publish("jobs/a", "later", false);
+    assert_eq!(last.to(cluster.hub(0)).take(), "jobs/a later");
+}

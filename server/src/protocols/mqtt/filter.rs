@@ -12,6 +12,9 @@ pub const NO_LOCAL: u8 = 0x04;
 /// The option by which live messages keep their retain flag.
 pub const KEEPS_RETAIN: u8 = 0x08;
 
+/// What the filter of a shared subscription begins with.
+pub const SHARE: &str = "$share/";
+
 /// One subscription.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Filter {
@@ -57,7 +60,7 @@ impl Filter {
     /// Checks and translates it.
     pub fn parse(&self) -> Result<Parsed, Refusal> {
         let (group, levels) =
-            match self.text.strip_prefix("$share/").map(|rest| rest.split_once('/').unwrap_or_default()) {
+            match self.text.strip_prefix(SHARE).map(|rest| rest.split_once('/').unwrap_or_default()) {
                 Some((group, levels)) => (Some(group), levels),
                 None => (None, &*self.text),
             };

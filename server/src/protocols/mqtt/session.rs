@@ -3,7 +3,7 @@
 //!
 //! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
 
-use super::filter::{has_dollar, Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
+use super::filter::{has_dollar, Filter, Parsed, KEEPS_RETAIN, NO_LOCAL, SHARE};
 use super::message::{self, Delivery, Terms};
 use super::packet::PUBREL;
 use super::queue::{Acked, Entry, Queue};
@@ -156,6 +156,27 @@ impl Session {
             }
         }
         self.server.enforce_subscriptions(&self.subscriber, batch);
+    }
+
+    /// While its client is away, a session takes the messages of a group only if that has no other member.
+    pub fn mind_groups(self: &Arc<Self>, batch: &mut Batch) {
+        let is_shared = |filter: &&Filter| filter.text.starts_with(SHARE);
+        let shared: Vec<Filter> =
+            self.state.lock().record.filters.iter().filter(is_shared).cloned().collect();
+        if shared.is_empty() {
+            return;
+        }
+        let (channels, own) = (&self.server.hub.channels, self.subscriber.subscriptions());
+        for filter in shared {
+            let Ok(Parsed { group: Some(group), pattern, .. }) = filter.parse() else { continue };
+            let is_in = own.iter().any(|own| own.number == filter.number);
+            batch.worked(STORED + own.len());
+            match (is_in, filter.qos() > 0 && channels.members(&pattern, &group) == u32::from(is_in)) {
+                (true, false) => channels.unsubscribe_number(&self.subscriber, filter.number),
+                (false, true) => drop(self.route(&filter, batch)),
+                _ => {}
+            }
+        }
     }
 
     fn route(self: &Arc<Self>, filter: &Filter, batch: &mut Batch) -> Result<(), Refusal> {

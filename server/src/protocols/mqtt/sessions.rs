@@ -5,7 +5,7 @@
 
 use super::message::{self, format, Terms};
 use super::record::{self, check_room, Key, Record, Will, ALL, QUEUES, SESSIONS};
-use super::session::{Link, Session, State, STORED};
+use super::session::{Link, Session, STORED};
 use super::write::Wire;
 use crate::net::writer::Writer;
 use crate::operations::{Caller, Messages, Server};
@@ -193,6 +193,7 @@ impl Mqtt {
         let will = state.record.will.take_if(|will| will.delay_s == 0);
         drop(state);
         session.save(batch);
+        session.mind_groups(batch);
         self.publish(will, session, batch);
     }
 
@@ -267,6 +268,7 @@ impl Mqtt {
         }
         session.state.lock().record = record;
         session.route_all(batch);
+        session.mind_groups(batch);
         Some(session)
     }
 
@@ -338,11 +340,12 @@ impl Mqtt {
     fn look_after(&self, key: Key, is_first: bool, batch: &mut Batch) {
         let table = &mut *self.table.lock();
         let Some(session) = table.persistent.get(&key).cloned() else { return };
-        let (mut state, now_ms) = (session.state.lock(), batch.now.unix_ms);
-        let State { record, link, .. } = &mut *state;
-        if let Some(link) = link {
+        if let Some(link) = &mut session.state.lock().link {
             return session.store_queue(link, batch);
         }
+        session.mind_groups(batch);
+        let (mut state, now_ms) = (session.state.lock(), batch.now.unix_ms);
+        let record = &mut state.record;
         if !is_first && *record.server != *self.server.hub.name {
             return;
         }
