@@ -162,9 +162,7 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
     systemd::tell(&[NotifyState::Stopping]);
     let deadline = Instant::now() + within;
     shell.drain();
-    let mut batch = Batch::new(Now::read());
-    protocols.drain(&mut batch);
-    writer.finish(batch).await;
+    protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;

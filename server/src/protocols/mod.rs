@@ -12,7 +12,7 @@ use crate::net::listener::{Detect, Port, Start};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use http::{Files, Http, Site};
-use hubbub_hub::{format, Batch, Format};
+use hubbub_hub::{format, Batch, Format, Now};
 use legacy::{blob, fleet, persistent, points};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -50,9 +50,11 @@ impl Protocols {
     }
 
     /// The server is about to send its clients away.
-    pub fn drain(&self, batch: &mut Batch) {
-        self.mqtt.hand_over(batch);
-        self.nats.tell_all(batch);
+    pub async fn drain(&self, writer: &Writer) {
+        let mut batch = Batch::new(Now::read());
+        self.nats.tell_all(&mut batch);
+        writer.finish(batch).await;
+        self.mqtt.hand_over(writer).await;
     }
 
     /// The client port: the native protocol, unless the first bytes show another one.

@@ -149,3 +149,21 @@ fn a_member_that_is_away_collects_for_its_group_only_if_it_was_the_last() {
     writer.publish("jobs/a", "later", false);
     assert_eq!(last.to(cluster.hub(0)).take(), "jobs/a later");
 }
+
+#[test]
+fn a_client_that_keeps_moving_misses_nothing_of_a_third_server() {
+    let cluster = Cluster::joined(3);
+    let (mut app, mut writer) = (APP.to(cluster.hub(0)), cluster.client(2, Encoding::Text));
+    app.subscribe("a", 1);
+    cluster.wait_joined();
+    let writing =
+        std::thread::spawn(move || (0..3_000).for_each(|n| drop(writer.ask(&format!("publish a {n}")))));
+    let mut seen = std::collections::HashSet::new();
+    while seen.len() < 3_000 {
+        if seen.insert(app.take()) && seen.len() % 100 == 0 {
+            app.leave();
+            app = APP.to(cluster.hub(seen.len() / 100 % 2));
+        }
+    }
+    writing.join().unwrap();
+}

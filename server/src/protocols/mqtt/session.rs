@@ -17,13 +17,16 @@ use hubbub_shared::limits::MAX_SESSION_MESSAGES;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The work of storing or reading a value, beside its bytes, in the batch's unit. A guess at two microseconds.
 pub const STORED: usize = 512;
 /// A connection remembers so many messages. Just after it has moved, the other server may store what also comes live. A guess.
 const REMEMBERED: usize = 256;
+/// For so long after it began, it remembers as many as a session stores.
+const MOVING: Duration = Duration::from_secs(3);
 
 /// A session.
 pub struct Session {
@@ -48,6 +51,8 @@ pub struct State {
     pub link: Option<Link>,
     /// How many messages and bytes are stored for it while it has none. Counted when the first one comes.
     pub stored: Option<(usize, usize)>,
+    /// Set when another server has taken it over: until when this one still collects.
+    pub lingers_until: Option<Instant>,
     /// Whether the log has said that its queue is full.
     pub has_warned: bool,
 }
@@ -65,6 +70,7 @@ pub struct Link {
     max_packet: usize,
     queue: Queue,
     last_ids: VecDeque<(MessageId, u64)>,
+    known_ids: HashSet<(MessageId, u64), foldhash::fast::RandomState>,
 }
 
 impl Link {
@@ -78,6 +84,7 @@ impl Link {
             max_packet,
             queue: Queue::default(),
             last_ids: VecDeque::new(),
+            known_ids: HashSet::default(),
         }
     }
 
@@ -86,10 +93,19 @@ impl Link {
         self.queue.sent() == 0 || self.queue.sent() < self.window && !self.client.outbox.is_filling()
     }
 
-    fn is_new(&mut self, id: (MessageId, u64)) -> bool {
-        let is_new = !self.last_ids.contains(&id);
-        self.last_ids.truncate(REMEMBERED - 1);
-        self.last_ids.push_front(id);
+    fn is_new(&mut self, id: (MessageId, u64), batch: &Batch) -> bool {
+        let most = if batch.now.since(self.client.connected) < MOVING {
+            2 * MAX_SESSION_MESSAGES
+        } else {
+            REMEMBERED
+        };
+        for old in self.last_ids.drain(..self.last_ids.len().saturating_sub(most)) {
+            self.known_ids.remove(&old);
+        }
+        self.last_ids.shrink_to(2 * most);
+        self.known_ids.shrink_to(2 * most);
+        let is_new = self.known_ids.insert(id);
+        self.last_ids.extend(is_new.then_some(id));
         is_new
     }
 }
@@ -265,7 +281,7 @@ impl Session {
             if link.queue.send().is_some_and(|sent| !write(to, sent.delivery, channel, item, batch)) {
                 link.queue.take_back();
             }
-        } else if !self.is_persistent || link.is_new(entry.id) {
+        } else if !self.is_persistent || link.is_new(entry.id, batch) {
             // A full queue of an earlier time must leave room for what comes while it is sent.
             let (bytes, max) = (link.queue.bytes(), self.server.hub.limits.max_queue);
             if bytes > 2 * max || !memory::may_hold(bytes) {
@@ -308,7 +324,7 @@ impl Session {
             let may_read = |(channel, _): &(String, _)| {
                 self.server.access.may_see(login.as_deref(), Kind::Channel, channel)
             };
-            if entry.message.as_deref().is_none_or(may_read) && link.is_new(entry.id) {
+            if entry.message.as_deref().is_none_or(may_read) && link.is_new(entry.id, batch) {
                 link.queue.push(entry);
                 continue;
             }

@@ -22,6 +22,9 @@ use std::time::{Duration, Instant};
 
 /// How often persistent sessions are looked at. A crash loses no more, as with recent channels.
 const TICK: Duration = Duration::from_millis(200);
+/// When a session moves, both servers collect for so long: the others must hear of it first. A guess at some round trips on a
+/// busy machine.
+const OVERLAP: Duration = Duration::from_millis(500);
 /// The work of such a look, in the batch's unit. A guess.
 const LOOK: usize = 64;
 
@@ -84,13 +87,23 @@ impl Mqtt {
     }
 
     /// Asks the other servers to collect the messages of all sessions, because this one is about to stop.
-    pub fn hand_over(&self, batch: &mut Batch) {
-        for session in self.table.lock().persistent.values().filter(|_| self.server.cluster.peers.any()) {
+    pub async fn hand_over(&self, writer: &Writer) {
+        let (mut batch, sessions) = (Batch::new(Now::read()), self.held());
+        if sessions.is_empty() || !self.server.cluster.peers.any() {
+            return;
+        }
+        for session in sessions {
             if *session.state.lock().record.server == *self.server.hub.name {
                 session.state.lock().record.server = "".into();
-                session.save(batch);
+                session.save(&mut batch);
             }
         }
+        writer.finish(batch).await;
+        rt::sleep(OVERLAP).await;
+    }
+
+    fn held(&self) -> Vec<Arc<Session>> {
+        self.table.lock().persistent.values().cloned().collect()
     }
 
     /// Logs a refusal. Clients before version 5 are not told why, so their operator needs this.
@@ -160,7 +173,7 @@ impl Mqtt {
         session.save(batch);
         let mut state = session.state.lock();
         session.load(&mut link, hub.values.all(&key.below(QUEUES)).iter().map(|(_, text)| &**text), batch);
-        (state.link, state.stored, state.has_warned) = (Some(link), None, false);
+        (state.link, state.stored, state.has_warned, state.lingers_until) = (Some(link), None, false, None);
         Ok(session.clone())
     }
 
@@ -300,8 +313,11 @@ impl Mqtt {
     fn follow(&self, key: Key, others: &[Arc<str>], batch: &mut Batch) {
         let (table, record) = (&mut *self.table.lock(), self.record(key));
         batch.worked(STORED * (1 + record.as_ref().map_or(0, |record| record.filters.len())));
+        // If another server collects for it, this one only finishes what it has begun.
+        let mut lingers_until = None;
         if let Some(old) = table.persistent.get(&key).cloned() {
             let state = old.state.lock();
+            lingers_until = state.lingers_until.or(Some(batch.now.instant + OVERLAP));
             let is_ours = record.as_ref().is_some_and(|new| new.since_ms <= state.record.since_ms);
             if is_ours && (state.link.is_some() || *state.record.server == *self.server.hub.name) {
                 let is_overwritten = record.is_some_and(|new| new.since_ms < state.record.since_ms);
@@ -321,7 +337,10 @@ impl Mqtt {
                 .for_each(|mut link| old.store_queue(&mut link, batch));
         }
         match record {
-            Some(record) if others.iter().any(|other| **other == *record.server) => {}
+            Some(record) if others.iter().any(|other| **other == *record.server) => {
+                let session = lingers_until.and_then(|_| self.hold(table, key, record, batch));
+                session.inspect(|session| session.state.lock().lingers_until = lingers_until);
+            }
             Some(record) => drop(self.hold(table, key, record, batch)),
             None => self.clear_queue(key, batch),
         }
@@ -343,7 +362,12 @@ impl Mqtt {
         if let Some(link) = &mut session.state.lock().link {
             return session.store_queue(link, batch);
         }
-        session.mind_groups(batch);
+        let lingers_until = session.state.lock().lingers_until;
+        match lingers_until {
+            Some(until) if until <= batch.now.instant => return self.release(table, &session, batch),
+            Some(_) => return,
+            None => session.mind_groups(batch),
+        }
         let (mut state, now_ms) = (session.state.lock(), batch.now.unix_ms);
         let record = &mut state.record;
         if !is_first && *record.server != *self.server.hub.name {
@@ -370,14 +394,13 @@ impl Mqtt {
         let mut next_tick =
             Instant::now() + if self.table.lock().persistent.is_empty() { TICK } else { LINKING };
         writer.finish(first).await;
-        let held = || -> Vec<Arc<Session>> { self.table.lock().persistent.values().cloned().collect() };
         loop {
             let changed = select_all(
                 [&hub.values.heard, &cluster.peers.changed, &access.changed, &self.more].map(Event::listen),
             );
             let mut batch = Batch::new(Now::read());
             if std::mem::replace(&mut stamp, access.stamp(None)) != stamp {
-                for session in held() {
+                for session in self.held() {
                     batch.worked(STORED * session.subscriber.subscription_count());
                     self.server.enforce_subscriptions(&session.subscriber, &mut batch);
                     writer.pace(&mut batch).await;
@@ -398,7 +421,7 @@ impl Mqtt {
             if next_tick <= batch.now.instant {
                 next_tick = batch.now.instant + TICK;
                 let is_first = others.iter().all(|other| **other > *hub.name);
-                for session in held() {
+                for session in self.held() {
                     batch.worked(LOOK);
                     self.look_after(session.key, is_first, &mut batch);
                     writer.pace(&mut batch).await;
