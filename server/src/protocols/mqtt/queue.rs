@@ -43,7 +43,8 @@ impl Entry {
         Entry { message: Some(Box::new((channel.to_owned(), draft.into_owned()))), ..self }
     }
 
-    fn bytes(&self) -> usize {
+    /// Its size.
+    pub fn bytes(&self) -> usize {
         self.message.as_deref().map_or(0, |(channel, draft)| OVERHEAD + channel.len() + draft.bytes())
     }
 }

@@ -2,8 +2,8 @@
 
 use super::filter::Filter;
 use crate::translate::Draft;
-use hubbub_hub::{memory, Values};
-use hubbub_shared::limits::MAX_SESSION_EXPIRY_S;
+use hubbub_hub::{memory, Hub, Values};
+use hubbub_shared::limits::{MAX_SESSION_EXPIRY_S, MAX_SESSION_MESSAGES};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use serde::{Deserialize, Serialize};
@@ -20,8 +20,11 @@ pub const QUEUES: &str = "mqtt/queue/";
 pub const RETAINED: &str = "mqtt/retained/";
 
 /// How many percent of the room for values each may fill. Forgotten sessions must not keep out what is in use.
-pub const ROOM_OF_QUEUES: usize = 60;
+const ROOM_OF_LONG_QUEUES: usize = 50;
+const ROOM_OF_QUEUES: usize = 75;
 const ROOM_OF_RETAINED: usize = 90;
+/// A queue is long from so many bytes on. A guess.
+const LONG_QUEUE: usize = 64 << 10;
 
 /// Which session. Each account has its own client ids, so nobody can take over the session of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -110,6 +113,14 @@ pub fn check_room(values: &Values, key: &str, bytes: usize, percent: usize) -> R
         return Err(Refusal::new(Code::TooMany, "there is no room for more retained messages and sessions"));
     }
     Ok(())
+}
+
+/// Whether a queue with so many messages and bytes may store one of this length.
+pub fn may_queue(hub: &Hub, (count, bytes): (usize, usize), length: usize) -> bool {
+    let percent = if bytes + length < LONG_QUEUE { ROOM_OF_QUEUES } else { ROOM_OF_LONG_QUEUES };
+    count < MAX_SESSION_MESSAGES
+        && bytes < hub.limits.max_queue
+        && check_room(&hub.values, "", 1 + length, percent).is_ok()
 }
 
 /// Publishes a message with a closure, and retains it if that works. An empty one deletes the retained message.

@@ -7,7 +7,7 @@ use super::filter::{has_dollar, Filter, Parsed, KEEPS_RETAIN, NO_LOCAL, SHARE};
 use super::message::{self, Delivery, Terms};
 use super::packet::PUBREL;
 use super::queue::{Acked, Entry, Queue};
-use super::record::{check_room, to_text, Key, Record, QUEUES, ROOM_OF_QUEUES, SESSIONS};
+use super::record::{check_room, may_queue, to_text, Key, Record, QUEUES, SESSIONS};
 use super::write::Wire;
 use crate::operations::{Caller, Server};
 use hubbub_hub::{memory, Batch, Client, Handler, Item, Login, Subscription, Take};
@@ -55,6 +55,15 @@ pub struct State {
     pub lingers_until: Option<Instant>,
     /// Whether the log has said that its queue is full.
     pub has_warned: bool,
+}
+
+impl State {
+    /// Logs that messages are dropped, once each time that the client is away.
+    pub fn warn(&mut self) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            log::warn!(client = &*self.record.name; "the queue of an MQTT session is full; new messages are dropped");
+        }
+    }
 }
 
 /// The connection of a session.
@@ -302,14 +311,13 @@ impl Session {
             let all = hub.values.all(&self.key.below(QUEUES));
             (all.len(), all.iter().map(|(_, text)| text.len()).sum())
         });
-        let has_room = || check_room(&hub.values, "", item.payload.raw().len(), ROOM_OF_QUEUES).is_ok();
-        if *count < MAX_SESSION_MESSAGES && *bytes < hub.limits.max_queue && has_room() {
+        if may_queue(hub, (*count, *bytes), item.payload.raw().len()) {
             let (key, text) = (self.key.entry(entry.id), to_text(&entry.with(channel, item)));
             (*count, *bytes) = (*count + 1, *bytes + text.len());
             batch.worked(STORED + text.len());
             hub.values.add(&key, &text);
-        } else if !std::mem::replace(&mut state.has_warned, true) {
-            log::warn!(client = &*state.record.name, messages = *count; "the queue of an MQTT session is full; new messages are dropped");
+        } else {
+            state.warn();
         }
     }
 
@@ -370,13 +378,19 @@ impl Session {
     }
 
     /// Stores what the client has not acknowledged. Most messages are acknowledged before this is called.
-    pub fn store_queue(&self, link: &mut Link, batch: &mut Batch) {
-        for entry in link.queue.entries().filter(|entry| self.is_persistent && !entry.is_stored) {
-            if check_room(&self.server.hub.values, "", 1, ROOM_OF_QUEUES).is_err() {
-                return;
+    /// Returns whether there was room for all.
+    pub fn store_queue(&self, link: &mut Link, batch: &mut Batch) -> bool {
+        let mut bytes = 0;
+        for (count, entry) in link.queue.entries().enumerate() {
+            if !entry.is_stored {
+                if !may_queue(&self.server.hub, (count, bytes), entry.bytes()) {
+                    return false;
+                }
+                self.store(entry, batch);
             }
-            self.store(entry, batch);
+            bytes += entry.bytes();
         }
+        true
     }
 
     fn store(&self, entry: &mut Entry, batch: &mut Batch) {

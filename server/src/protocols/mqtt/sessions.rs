@@ -202,7 +202,9 @@ impl Mqtt {
             drop(state);
             return self.end(table, session, batch);
         }
-        session.store_queue(&mut link, batch);
+        if !session.store_queue(&mut link, batch) {
+            state.warn();
+        }
         let will = state.record.will.take_if(|will| will.delay_s == 0);
         drop(state);
         session.save(batch);
@@ -332,9 +334,9 @@ impl Mqtt {
             self.send_away(&old, batch);
             self.release(table, &old, batch);
             let link = old.state.lock().link.take();
-            link.into_iter()
-                .filter(|_| record.is_some())
-                .for_each(|mut link| old.store_queue(&mut link, batch));
+            if link.filter(|_| record.is_some()).is_some_and(|mut link| !old.store_queue(&mut link, batch)) {
+                old.state.lock().warn();
+            }
         }
         match record {
             Some(record) if others.iter().any(|other| **other == *record.server) => {
@@ -360,7 +362,8 @@ impl Mqtt {
         let table = &mut *self.table.lock();
         let Some(session) = table.persistent.get(&key).cloned() else { return };
         if let Some(link) = &mut session.state.lock().link {
-            return session.store_queue(link, batch);
+            session.store_queue(link, batch);
+            return;
         }
         let lingers_until = session.state.lock().lingers_until;
         match lingers_until {
