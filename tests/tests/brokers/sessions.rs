@@ -6,7 +6,11 @@ use hubbub_tests::{on_every_store, wait, Cluster, Disk, Encoding, Hub};
 const APP: Connect<'_> =
     Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
 
-on_every_store!(what_was_acknowledged_survives_a_kill, what_was_in_flight_goes_on_after_a_restart);
+on_every_store!(
+    a_message_of_a_kept_channel_is_in_the_session_when_it_is_acknowledged,
+    what_was_acknowledged_survives_a_kill,
+    what_was_in_flight_goes_on_after_a_restart
+);
 
 fn what_was_acknowledged_survives_a_kill(disk: &Disk) {
     let hub = disk.hub().start();
@@ -31,6 +35,18 @@ fn what_was_acknowledged_survives_a_kill(disk: &Disk) {
     app.subscribe("state/+", 0);
     assert_eq!(app.take(), "state/a on");
     app.nothing_more();
+}
+
+fn a_message_of_a_kept_channel_is_in_the_session_when_it_is_acknowledged(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "a=1d"]).start();
+    let (mut app, mut sensor) = (APP.to(&hub), Connect::default().to(&hub));
+    app.subscribe("a", 1);
+    app.leave();
+    (0..10).for_each(|n| assert_eq!(sensor.publish("a", &n.to_string(), false), 0));
+    hub.kill();
+    let hub = disk.hub().start();
+    let mut app = APP.to(&hub);
+    (0..10).for_each(|n| assert_eq!(app.take(), format!("a {n}")));
 }
 
 fn what_was_in_flight_goes_on_after_a_restart(disk: &Disk) {
@@ -166,4 +182,14 @@ fn a_client_that_keeps_moving_misses_nothing_of_a_third_server() {
         }
     }
     writing.join().unwrap();
+}
+
+#[test]
+fn retained_messages_go_on_after_a_broken_connection() {
+    let hub = Hub::start();
+    let mut writer = Connect::default().to(&hub);
+    (0..10).for_each(|n| assert!(writer.publish(&format!("a/{n}"), "x", true) < 0x80));
+    Connect { properties: &[0x21, 0, 1], ..APP }.to(&hub).subscribe("a/+", 1);
+    let mut app = APP.to(&hub);
+    while app.take() != "a/9 x" {}
 }

@@ -14,7 +14,7 @@ use super::write::Wire;
 use crate::net::connection::{Input, Protocol, LONG_UNIT};
 use crate::operations::{Caller, Run, Server};
 use crate::translate::TOPICS;
-use hubbub_hub::{Batch, Client, Farewell, Published};
+use hubbub_hub::{Batch, Client, Farewell, Published, MAX_WORK};
 use hubbub_shared::limits::{MAX_CHANNEL_BYTES, MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
 use hubbub_shared::refusal::{Code, Refusal};
 use std::borrow::Cow;
@@ -25,6 +25,11 @@ use std::time::{Duration, Instant};
 
 /// Topic aliases of one client. A guess; mosquitto allows 10.
 pub const MAX_ALIASES: u8 = 64;
+
+/// Reads while answers wait for the disk. A `DISCONNECT` must not stay unread, and the answers must not wait for ever. A guess.
+const READS_AHEAD: u8 = 8;
+/// The pause between two parts of the retained messages, in which the client is read.
+const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// One client.
 pub struct Connection {
@@ -39,10 +44,13 @@ pub struct Connection {
     last_sign: Instant,
     aliases: BTreeMap<u32, Box<str>>,
     scans: VecDeque<Scan>,
+    next_scan: Instant,
     /// Answers that are not sent yet.
     answers: Vec<Answer>,
-    /// Whether they wait until nothing is pending. No packets are read meanwhile.
-    waits: bool,
+    /// Set while they wait until nothing is pending: how often packets may still be read meanwhile.
+    reads_left: Option<u8>,
+    /// The count of changed values when a kept channel got a message. Sessions get that only after its commit.
+    changes_before_commit: Option<u64>,
     /// Whether the record of its session must be stored.
     has_changed: bool,
     sends_long_units: bool,
@@ -95,6 +103,7 @@ impl Connection {
         connect: &Connect<'_>,
         now: Instant,
     ) -> Connection {
+        let scans = session.state.lock().record.filters.iter().cloned().filter_map(Scan::new).collect();
         Connection {
             mqtt: mqtt.clone(),
             client: client.clone(),
@@ -105,9 +114,11 @@ impl Connection {
             keep_alive_s: connect.keep_alive_s,
             last_sign: now,
             aliases: BTreeMap::new(),
-            scans: VecDeque::new(),
+            scans,
+            next_scan: now,
             answers: Vec::new(),
-            waits: false,
+            reads_left: None,
+            changes_before_commit: None,
             has_changed: false,
             sends_long_units: false,
             has_left: false,
@@ -168,7 +179,13 @@ impl Connection {
             Packet::Subscribe(packet, id, filters) => {
                 let subscribe = |(text, options): (&str, u8)| {
                     self.subscribe(
-                        Filter { text: text.into(), options: options | self.options, id, number: 0 },
+                        Filter {
+                            text: text.into(),
+                            options: options | self.options,
+                            id,
+                            number: 0,
+                            lacks_retained: false,
+                        },
                         batch,
                     )
                 };
@@ -208,10 +225,10 @@ impl Connection {
     /// Returns the reason code.
     fn subscribe(&mut self, filter: Filter, batch: &mut Batch) -> u8 {
         match self.session.subscribe(filter, batch) {
-            Ok((filter, is_new)) => {
+            Ok(filter) => {
                 let qos = filter.qos();
                 self.has_changed = true;
-                if filter.wants_retained(is_new) {
+                if filter.lacks_retained {
                     self.scans.retain(|scan| scan.filter.number != filter.number);
                     self.scans.extend(Scan::new(filter));
                 }
@@ -322,6 +339,9 @@ impl Connection {
                 .filter(|(kind, _)| *kind == PUBREC)
                 .for_each(|(_, packet)| self.release(*packet));
         }
+        if matches!(published, Ok(None)) && !messages.acks.is_empty() {
+            self.changes_before_commit.get_or_insert(self.mqtt.server.hub.values.changes());
+        }
         for (kind, packet) in messages.acks.drain(..) {
             self.answers.push(match &published {
                 Ok(None) => Answer::Open(kind, packet),
@@ -329,8 +349,10 @@ impl Connection {
                     Answer::Ack(kind, packet, NO_SUBSCRIBERS)
                 }
                 Ok(Some(_)) => Answer::Ack(kind, packet, SUCCESS),
-                // Older versions cannot say no. Their clients send again after a reconnect, which is of no use without rights.
-                Err(refusal) if !self.wire.is_v5 && refusal.code != Code::NotAllowed => {
+                // Older versions cannot say no. Their clients send again after a reconnect, if that can help.
+                Err(refusal)
+                    if !self.wire.is_v5 && !matches!(refusal.code, Code::NotAllowed | Code::BadChannel) =>
+                {
                     return Err(refusal.clone().into())
                 }
                 Err(refusal) => Answer::Ack(kind, packet, reason_of(refusal.code)),
@@ -346,8 +368,16 @@ impl Connection {
 
     /// Sends the answers, unless they must wait, and then retained messages.
     fn answer(&mut self, batch: &mut Batch) -> Result<(), Failure> {
-        self.waits = self.client.is_waiting();
-        if self.waits {
+        let server = &self.mqtt.server;
+        if self
+            .changes_before_commit
+            .take_if(|_| !self.client.is_waiting())
+            .is_some_and(|before| before != server.hub.values.changes())
+        {
+            server.await_values(&self.client);
+        }
+        self.reads_left = self.client.is_waiting().then(|| self.reads_left.unwrap_or(READS_AHEAD));
+        if self.reads_left.is_some() {
             return Ok(());
         }
         let (wire, has_failed) = (self.wire, self.client.was_refused.swap(false, Ordering::AcqRel));
@@ -373,18 +403,35 @@ impl Connection {
             batch.write(&self.client, 0, |out| wire.push(out, |out| out.extend(packets)));
         }
         ensure(!is_cut, UNSPECIFIED, "the database has refused a message of a kept channel")?;
-        while self.may_scan() && !batch.is_long() {
-            if !self.scans[0].step(&self.session, batch) {
-                self.scans.pop_front();
+        self.scan(batch);
+        Ok(())
+    }
+
+    /// Sends some retained messages. It stops before the batch is long: the client would not be read then.
+    fn scan(&mut self, batch: &mut Batch) {
+        while self.may_scan() && batch.work() < MAX_WORK / 2 {
+            self.next_scan = batch.now.instant + SCAN_PAUSE;
+            if !self.scans[0].step(&self.session, batch)
+                && self.scans.pop_front().is_some()
+                && self.scans.is_empty()
+            {
+                self.scans = VecDeque::new();
+                self.session
+                    .state
+                    .lock()
+                    .record
+                    .filters
+                    .iter_mut()
+                    .for_each(|filter| filter.lacks_retained = false);
+                self.session.save(batch);
             }
         }
-        self.scans.shrink_to(2 * self.scans.len());
-        Ok(())
     }
 
     /// Whether there are retained messages to send, and room for them.
     fn may_scan(&self) -> bool {
         !self.scans.is_empty()
+            && self.reads_left.is_none()
             && !self.session.is_backed_up()
             && (self.client.has_read_all() || !self.client.outbox.is_filling())
     }
@@ -398,7 +445,7 @@ impl Connection {
         let server = self.mqtt.server.clone();
         let mut messages = Messages { run: Run::new(input.received()), acks: Vec::new() };
         self.answer(batch)?;
-        while !self.waits {
+        while self.reads_left != Some(0) {
             let changes = server.hub.values.changes();
             let read = self.read(unread, &mut messages, &server, batch);
             let flushed = self.flush(&mut messages, &server, batch);
@@ -410,7 +457,10 @@ impl Connection {
             {
                 server.await_values(&self.client);
             }
-            if !flushed.and(self.answer(batch)).and(read)? {
+            let has_stopped = flushed.and(self.answer(batch)).and(read)?;
+            self.reads_left =
+                self.reads_left.map(|left| if has_stopped || self.has_left { 0 } else { left - 1 });
+            if !has_stopped {
                 break;
             }
         }
@@ -426,21 +476,21 @@ impl Protocol for Connection {
             let mut words = Vec::new();
             self.wire.push(&mut words, |out| self.wire.push_disconnect(failure.0, &failure.1, &[], out));
             close(&self.mqtt, &self.client, failure, words, batch);
-            (self.has_left, self.waits) = (true, false);
+            (self.has_left, self.reads_left) = (true, None);
         }
         input.unread().len() - unread.len()
     }
 
     fn is_finished(&self) -> bool {
-        self.has_left && !self.waits
+        self.has_left && self.reads_left.is_none()
     }
 
     fn is_blocked(&self) -> bool {
-        self.waits && self.client.is_waiting()
+        self.reads_left == Some(0) && self.client.is_waiting()
     }
 
     fn has_work(&self) -> bool {
-        self.waits || self.may_scan()
+        self.reads_left.is_some() && !self.client.is_waiting()
     }
 
     fn sends_long_units(&self) -> bool {
@@ -448,11 +498,17 @@ impl Protocol for Connection {
     }
 
     fn deadline(&self) -> Option<Instant> {
+        if self.may_scan() {
+            return Some(self.next_scan);
+        }
         (self.keep_alive_s > 0)
             .then(|| self.last_sign + Duration::from_millis(1500 * u64::from(self.keep_alive_s)))
     }
 
     fn on_deadline(&mut self, batch: &mut Batch) {
+        if self.may_scan() || self.deadline().is_none_or(|end| end > batch.now.instant) {
+            return self.scan(batch);
+        }
         let refusal = Refusal::new(
             Code::Timeout,
             format!("nothing came within the keep-alive of {} s", self.keep_alive_s),

@@ -26,6 +26,8 @@ pub struct Filter {
     pub id: u32,
     /// What the hub knows it by.
     pub number: u64,
+    /// Whether it has not had all its retained messages yet.
+    pub lacks_retained: bool,
 }
 
 /// A filter in the hub's terms.
@@ -91,7 +93,7 @@ impl Filter {
 
     /// Whether the client wants the retained messages: always, only for a new subscription, or never.
     pub fn wants_retained(&self, is_new: bool) -> bool {
-        self.options >> 4 <= u8::from(is_new)
+        self.options >> 4 <= u8::from(is_new) && !self.text.starts_with(SHARE)
     }
 
     /// How a live message is delivered.

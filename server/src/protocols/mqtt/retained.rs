@@ -21,9 +21,9 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// `None` for a shared subscription, which gets none.
+    /// `None` if it lacks none.
     pub fn new(filter: Filter) -> Option<Scan> {
-        let parsed = filter.parse().ok().filter(|parsed| parsed.group.is_none())?;
+        let parsed = filter.lacks_retained.then(|| filter.parse())?.ok()?;
         let literal = parsed.pattern.as_str().split(['*', '>']).next()?.trim_end_matches('.');
         Some(Scan { prefix: format!("{RETAINED}{literal}"), filter, parsed, after: Arc::default() })
     }

@@ -142,16 +142,13 @@ fn write(
 }
 
 impl Session {
-    /// Adds a subscription, or replaces the one with the same text. Returns it, and whether it is new.
-    pub fn subscribe(
-        self: &Arc<Self>,
-        mut filter: Filter,
-        batch: &mut Batch,
-    ) -> Result<(Filter, bool), Refusal> {
+    /// Adds a subscription, or replaces the one with the same text. Returns it as it is stored.
+    pub fn subscribe(self: &Arc<Self>, mut filter: Filter, batch: &mut Batch) -> Result<Filter, Refusal> {
         let (state, hub) = (self.state.lock(), &self.server.hub);
         let filters = &state.record.filters;
         let known = filters.iter().find(|known| known.text == filter.text).map(|known| known.number);
         filter.number = known.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
+        filter.lacks_retained = filter.wants_retained(known.is_none());
         if known.is_none() && filters.len() >= hub.limits.max_subscriptions {
             let message = format!("a client may have at most {} subscriptions", hub.limits.max_subscriptions);
             return Err(Refusal::new(Code::TooMany, message));
@@ -169,7 +166,7 @@ impl Session {
                 filters.push(filter.clone());
             }
         }
-        Ok((filter, known.is_none()))
+        Ok(filter)
     }
 
     /// Subscribes again to all filters. Those that are refused now get no messages.
