@@ -410,7 +410,6 @@ impl Connection {
     /// Sends some retained messages. It stops before the batch is long: the client would not be read then.
     fn scan(&mut self, batch: &mut Batch) {
         while self.may_scan() && batch.work() < MAX_WORK / 2 {
-            self.next_scan = batch.now.instant + SCAN_PAUSE;
             if !self.scans[0].step(&self.session, batch)
                 && self.scans.pop_front().is_some()
                 && self.scans.is_empty()
@@ -425,6 +424,9 @@ impl Connection {
                     .for_each(|filter| filter.lacks_retained = false);
                 self.session.save(batch);
             }
+        }
+        if !self.scans.is_empty() {
+            self.next_scan = Instant::now() + SCAN_PAUSE;
         }
     }
 
