@@ -1,23 +1,21 @@
 //! A client after its `CONNECT`: runs its packets, and answers them in order. The answers wait until what they promise is
 //! true: on disk, and known to the other servers.
 
+mod publish;
+
 use super::filter::{Filter, KEEPS_RETAIN, NO_LOCAL};
-use super::message;
 use super::packet::reason::*;
 use super::packet::*;
-use super::read::{self, check_topic, Connect, Message, Packet};
-use super::record;
+use super::read::{self, Connect, Packet};
 use super::retained::Scan;
 use super::session::Session;
 use super::sessions::Mqtt;
 use super::write::Wire;
 use crate::net::connection::{Input, Protocol, LONG_UNIT};
 use crate::operations::{Caller, Run, Server};
-use crate::translate::TOPICS;
-use hubbub_hub::{Batch, Client, Farewell, Published, MAX_WORK};
-use hubbub_shared::limits::{MAX_CHANNEL_BYTES, MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
+use hubbub_hub::{Batch, Client, Farewell, MAX_WORK};
+use hubbub_shared::limits::{MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
 use hubbub_shared::refusal::{Code, Refusal};
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -243,122 +241,6 @@ impl Connection {
                 }
             }
         }
-    }
-
-    /// The topic of a message, which an alias may stand for.
-    #[inline]
-    fn topic<'b>(&mut self, message: &Message<'b>) -> Result<Cow<'b, str>, Failure> {
-        let Some(alias) = message.properties.number(property::TOPIC_ALIAS) else {
-            return Ok(message.topic.into());
-        };
-        ensure(
-            (1..=MAX_ALIASES.into()).contains(&alias),
-            BAD_ALIAS,
-            "a topic alias is a number from 1 to 64",
-        )?;
-        ensure(message.topic.len() <= 3 * MAX_CHANNEL_BYTES, BAD_TOPIC, "a topic has at most 200 bytes")?;
-        if !message.topic.is_empty() {
-            self.aliases.insert(alias, message.topic.into());
-        }
-        let topic = self.aliases.get(&alias).map(|topic| topic.to_string().into());
-        topic.ok_or(Failure(PROTOCOL_ERROR, "a topic alias must first come with its topic".into()))
-    }
-
-    /// Adds a message to the run.
-    #[inline]
-    fn publish<'b>(
-        &mut self,
-        message: &Message<'b>,
-        packet: u16,
-        messages: &mut Messages<'b>,
-        server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        let topic = self.topic(message)?;
-        let mut draft = message::draft(message, Some(batch.now.unix_ms));
-        let is_repeated = message.qos == 2 && self.session.state.lock().record.received.contains(&packet);
-        if !messages.run.takes(&topic) || message.retain || is_repeated || draft.is_err() {
-            self.flush(messages, server, batch)?;
-            check_topic(&topic)?;
-            if is_repeated {
-                self.answers.push(Answer::Ack(PUBREC, packet, SUCCESS));
-                return Ok(());
-            }
-            draft = messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft);
-        }
-        if message.qos == 2 {
-            self.has_changed |= self.session.state.lock().record.received.insert(packet);
-        }
-        let Messages { run, acks } = messages;
-        acks.extend((message.qos > 0).then_some((if message.qos == 1 { PUBACK } else { PUBREC }, packet)));
-        let published = match draft {
-            Ok(draft) if message.retain => {
-                run.drafts.push(draft.clone());
-                let (channel, now_ms) = (run.channel().to_owned(), batch.now.unix_ms);
-                batch.ran_command();
-                record::retain(&server.hub.values, &channel, &draft, now_ms, || {
-                    run.publish(true, &self.caller, server, batch)
-                })
-            }
-            Ok(draft) => {
-                run.drafts.push(draft);
-                return Ok(());
-            }
-            Err(refusal) => Err(refusal),
-        };
-        self.published(published, messages, batch)
-    }
-
-    #[inline]
-    fn flush(
-        &mut self,
-        messages: &mut Messages<'_>,
-        server: &Server,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        if messages.run.drafts.is_empty() {
-            return Ok(());
-        }
-        let published = messages.run.publish(true, &self.caller, server, batch);
-        self.published(published, messages, batch)
-    }
-
-    /// Notes the answers to a run, and empties it.
-    fn published(
-        &mut self,
-        published: Result<Option<Published>, Refusal>,
-        messages: &mut Messages<'_>,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        messages.run.drafts.clear();
-        if let Err(refusal) = &published {
-            self.mqtt.log(&self.client, refusal, batch);
-            messages
-                .acks
-                .iter()
-                .filter(|(kind, _)| *kind == PUBREC)
-                .for_each(|(_, packet)| self.release(*packet));
-        }
-        if matches!(published, Ok(None)) && !messages.acks.is_empty() {
-            self.changes_before_commit.get_or_insert(self.mqtt.server.hub.values.changes());
-        }
-        for (kind, packet) in messages.acks.drain(..) {
-            self.answers.push(match &published {
-                Ok(None) => Answer::Open(kind, packet),
-                Ok(Some(Published { receivers: 0, .. })) if kind == PUBACK => {
-                    Answer::Ack(kind, packet, NO_SUBSCRIBERS)
-                }
-                Ok(Some(_)) => Answer::Ack(kind, packet, SUCCESS),
-                // Older versions cannot say no. Their clients send again after a reconnect, if that can help.
-                Err(refusal)
-                    if !self.wire.is_v5 && !matches!(refusal.code, Code::NotAllowed | Code::BadChannel) =>
-                {
-                    return Err(refusal.clone().into())
-                }
-                Err(refusal) => Answer::Ack(kind, packet, reason_of(refusal.code)),
-            });
-        }
-        Ok(())
     }
 
     /// The next message with this packet id and QoS 2 is a new one.
