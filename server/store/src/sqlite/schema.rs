@@ -6,7 +6,7 @@ use rusqlite::{Connection, Result};
 pub const APPLICATION_ID: i32 = 0x4875_6262;
 
 /// What makes each version out of the one before. A step is never changed once it was released: add another.
-pub const STEPS: &[&str] = &[VERSION_1, VERSION_2];
+pub const STEPS: &[&str] = &[VERSION_1, VERSION_2, VERSION_3];
 
 /// - `server` has one row. `last_place` is that of channels that are gone; the others have their own.
 /// - `channel`: `messages` and `bytes` are what the table `message` has of it. `name` is null when it was deleted and
@@ -140,6 +140,20 @@ CREATE TABLE access (
     at_ms INTEGER NOT NULL,
     entry TEXT
 ) STRICT, WITHOUT ROWID;
+";
+
+/// Messages from PostgreSQL have one origin, and the ids of several servers.
+const VERSION_3: &str = "
+CREATE TABLE old_origin AS SELECT * FROM origin;
+DROP TABLE origin;
+CREATE TABLE origin (
+    id INTEGER PRIMARY KEY,
+    name TEXT NOT NULL,
+    server INTEGER, -- its number, if that is another server, whose messages were imported
+    UNIQUE (name, server)
+) STRICT;
+INSERT INTO origin SELECT * FROM old_origin;
+DROP TABLE old_origin;
 ";
 
 /// Turns a place into `active`: a value lasts for 70 minutes.

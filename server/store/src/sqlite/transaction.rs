@@ -15,7 +15,7 @@ pub(crate) struct Memory {
     pub files: Files,
     pub channels: Channels,
     /// The origin that was used last. There is one in each run of the server.
-    origin: Option<(Box<str>, i64)>,
+    origin: Option<(Box<str>, Option<u16>, i64)>,
     pub last_place: u64,
     /// Where `clean` continues: after this channel.
     pub cleaned: i64,
@@ -31,13 +31,14 @@ impl Memory {
 
     /// The number of an origin in the database. `server` is that of [`Record::server`].
     fn origin(&mut self, connection: &Connection, name: &str, server: Option<u16>) -> Done<i64> {
-        if let Some((last, id)) = &self.origin {
-            if **last == *name {
+        if let Some((last, of, id)) = &self.origin {
+            if **last == *name && *of == server {
                 return Ok(*id);
             }
         }
-        let select = "SELECT id FROM origin WHERE name = ?1";
-        let found = connection.prepare_cached(select)?.query_row([name], |row| row.get(0)).optional()?;
+        let select = "SELECT id FROM origin WHERE name = ?1 AND server IS ?2";
+        let found =
+            connection.prepare_cached(select)?.query_row((name, server), |row| row.get(0)).optional()?;
         let id = match found {
             Some(id) => id,
             None => {
@@ -46,7 +47,7 @@ impl Memory {
                 connection.last_insert_rowid()
             }
         };
-        self.origin = Some((name.into(), id));
+        self.origin = Some((name.into(), server, id));
         Ok(id)
     }
 }
