@@ -97,8 +97,7 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
         let on_disk = OnDisk { store: on_disk, services, server: hub.channels.history.id(0).server };
         let _ = server.services.archive.set(Arc::new(on_disk));
         rt::spawn(go_on_after_disk(store.clone(), writer.clone()));
-        if let Some(watch) = watch {
-            order::watch(watch, store, &server.scheduled).context("cannot start a thread")?;
+        if watch.is_some() {
             rt::spawn(order::keep(writer.clone(), store.clone()));
         }
     }
@@ -130,6 +129,13 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
             joining::linked(&shell, &run_dir, &config.cluster).await;
+            if let Some((watch, store)) = watch.zip(store.clone()) {
+                // Not before the links: the groups on other servers are to get what applications publish.
+                let hub = hub.clone();
+                rt::unblock(move || order::watch(watch, &store, &hub))
+                    .await
+                    .context("cannot start a thread")?;
+            }
             let is_due = |due_ms| due_ms < Now::read().unix_ms + RECONNECTING.as_millis() as i64;
             let is_overdue = hub.schedules.lock().next_due().is_some_and(is_due);
             tell_ready(

@@ -267,7 +267,7 @@ impl Stage {
         let format = if around.for_people { LogFormat::Text } else { LogFormat::Json };
         let log_format = self.take("log-format", format, one_of(FORMATS), |format| word(FORMATS, format));
         let database = self.take("database", true, values::yes_no, bool::to_string);
-        let address = |text: &str| text.trim().parse().map(Some);
+        let address = |text: &str| (text != "hubbub.db").then(|| text.trim().parse()).transpose();
         let show = |store: &Option<Address>| {
             store.as_ref().map_or_else(|| "hubbub.db".to_owned(), ToString::to_string)
         };

@@ -1,16 +1,18 @@
 //! What operators do with a hub from outside: the pid file, the ready file, and the commands `status`, `shutdown`,
-//! `check --database` and `backup`. All of it blocks. A running server calls only the short parts (pid file and ready file),
-//! before it serves and when it ends.
+//! `check --database`, `backup` and `migrate`. All of it blocks. A running server calls only the short parts (pid file and
+//! ready file), before it serves and when it ends.
 
 mod database;
 mod find;
+mod migrate;
 mod pid_file;
 mod port_holder;
 mod shutdown;
 mod status;
 
-pub use database::{backup, check_database};
+pub use database::{backup, check_database, note_store};
 pub use hubbub_shared::run::Serving;
+pub use migrate::{migrate_from, migrate_to};
 pub use pid_file::PidFile;
 pub use port_holder::port_holder;
 pub use shutdown::shutdown;

@@ -31,6 +31,7 @@ fn main() -> ExitCode {
             check_database(&matches, &around, options.get_flag("json"))
         }
         Some(("backup", options)) => backup(&matches, &around, options),
+        Some(("migrate", options)) => migrate(&matches, &around, options),
         Some(("check", options)) => check(&matches, &around, options.get_flag("json")),
         Some(("status", options)) => status(&matches, &around, options.get_flag("json")),
         Some(("shutdown", options)) => shutdown(&matches, &around, options),
@@ -121,6 +122,16 @@ fn check_database(matches: &ArgMatches, around: &Surroundings, json: bool) -> an
 fn backup(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
     let to: &PathBuf = options.get_one("file").expect("the argument is required");
     control::backup(&config::find(matches, around)?, to, &mut io::stdout().lock())
+}
+
+fn migrate(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
+    let config = config::load(matches, around)?.config;
+    let way = if options.contains_id("to") { "to" } else { "from" };
+    // Not by the command line parser, whose errors would show the password.
+    let store = options.get_one::<String>(way).expect("one of the two is required");
+    let store = store.parse().map_err(|why| anyhow::anyhow!("--{way}: {why}"))?;
+    let migrate = if way == "to" { control::migrate_to } else { control::migrate_from };
+    migrate(&store, &config.data_dir.value, &config.name.value, &mut io::stdout().lock()).map(|()| 0)
 }
 
 fn status(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {

@@ -2,26 +2,26 @@
 //! delivered yet, and hears of what others have written. [`crate::app`] starts it.
 
 use crate::net::writer::Writer;
+use crate::operations::Incoming;
 use crate::rt;
-use crate::store::{Job, Store};
-use event_listener::Event;
+use crate::store::Store;
 use hubbub_hub::order::End;
-use hubbub_hub::{Batch, Channel, Hub, Item, Now, Run, Scheduled, Stamp};
+use hubbub_hub::{Batch, Channel, Hub, Item, Now, Run, Stamp};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::Refusal;
-use hubbub_store::{Error, Page, Record, Transaction, Watch};
+use hubbub_store::{Error, Page, Promise, Record, Watch};
 use std::future::poll_fn;
-use std::sync::{Arc, Weak};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Messages that are read at a time, and their bytes. A guess at a few milliseconds.
 const PAGE: usize = 1_000;
 const PAGE_BYTES: usize = 2 << 20;
-/// How often to look for what nobody has told. A guess: rarely anything is lost on the way.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// What was committed in this time is looked at again.
-const LOOK_BACK_MS: i64 = 15_000;
+/// How often to look for what nobody has told, and at the replicas. A guess.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A message is committed within this time after it got its place. A guess: twice as long as a statement may take.
+const LOOK_BACK_MS: i64 = 20_000;
 /// When to try again after the database has failed. A guess.
 const AGAIN: Duration = Duration::from_millis(250);
 
@@ -86,67 +86,86 @@ fn item<'a>(record: &Record<'a>) -> Item<'a> {
     Item { payload, headers, reply: reply.map(Into::into) }
 }
 
-/// Starts the thread that hears of what others have written. It ends with the store.
-pub fn watch(mut watch: Box<dyn Watch>, store: &Arc<Store>, scheduled: &Arc<Event>) -> std::io::Result<()> {
-    let (store, scheduled): (Weak<Store>, _) = (Arc::downgrade(store), scheduled.clone());
-    let work = move || {
-        let mut next_look = Instant::now();
-        loop {
-            if watch.wait(next_look.saturating_duration_since(Instant::now())).is_err() {
-                thread::sleep(AGAIN);
-            }
-            let Some(store) = store.upgrade() else { return };
-            store.write(Box::new(Adopt { new: Vec::new(), scheduled: scheduled.clone() }));
-            if next_look <= Instant::now() {
-                next_look = Instant::now() + LOOK_EVERY;
-                look(&store);
-            }
-        }
+/// Starts the thread that hears of what others have written. It ends when the server drains.
+pub fn watch(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
+    let mut watcher = Watcher {
+        watch,
+        store: store.clone(),
+        hub: hub.clone(),
+        looked_ms: Now::read().unix_ms,
+        taking: None,
     };
-    thread::Builder::new().name("watch".to_owned()).spawn(work).map(drop)
+    // The first client may ask for the promise.
+    watcher.look();
+    thread::Builder::new().name("watch".to_owned()).spawn(|| watcher.run()).map(drop)
 }
 
-/// Finds out how far the channels are.
-fn look(store: &Store) {
-    store.read(|reader| {
-        let (mut ends, since) = (Vec::new(), MessageId::before(Now::read().unix_ms - LOOK_BACK_MS));
-        let found = reader.ends(since.place, &mut |name, last| {
-            ends.push((name.to_owned(), End { seq: last.seq, place: last.place }));
-        });
-        Box::new(move |hub, batch| {
-            if found.is_ok() {
-                ends.iter().for_each(|(name, last)| hub.channels.hear_of(name, *last, batch.now));
+struct Watcher {
+    watch: Box<dyn Watch>,
+    store: Arc<Store>,
+    hub: Arc<Hub>,
+    /// When it last saw everything, in milliseconds since 1970.
+    looked_ms: i64,
+    /// Tells when the writer has taken the messages of applications.
+    taking: Option<Receiver<bool>>,
+}
+
+impl Watcher {
+    fn run(mut self) {
+        let mut next_look = Instant::now() + LOOK_EVERY;
+        while !self.hub.is_draining() {
+            if let Err(error) = self.take(next_look.saturating_duration_since(Instant::now())) {
+                log::debug!("cannot watch the database: {error}");
+                self.store.note_promise(Promise::Unavailable);
+                thread::sleep(AGAIN);
+                next_look = Instant::now();
             }
-        })
-    });
-}
-
-/// Takes over what applications publish, and what was scheduled on a server that is gone.
-struct Adopt {
-    new: Vec<Arc<Scheduled>>,
-    scheduled: Arc<Event>,
-}
-
-impl Job for Adopt {
-    fn bytes(&self) -> usize {
-        0
-    }
-
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let history = &hub.channels.history;
-        let mut new_id = || history.next_id(Now::read().unix_ms, 1).place;
-        self.new.clear();
-        transaction.adopt_schedules(&mut new_id, &mut |row| {
-            self.new.push(Arc::new(crate::store::scheduled(&row, history.id(0).server)));
-        })
-    }
-
-    fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, _: &mut Batch) {
-        if result.is_ok() && !self.new.is_empty() {
-            let mut schedules = hub.schedules.lock();
-            self.new.into_iter().for_each(|one| schedules.restore(one));
-            drop(schedules);
-            self.scheduled.notify(1);
+            if next_look <= Instant::now() {
+                self.look();
+                next_look = Instant::now() + LOOK_EVERY;
+            }
         }
+    }
+
+    /// Has the next messages of applications published, or waits so long for that, or for new ones.
+    fn take(&mut self, most: Duration) -> Result<(), Error> {
+        match self.taking.as_ref().map(|taking| taking.recv_timeout(most)) {
+            Some(Err(RecvTimeoutError::Timeout)) => return Ok(()),
+            Some(Ok(false)) => thread::sleep(AGAIN),
+            _ => {}
+        }
+        self.taking = None;
+        let names = self.watch.incoming(Incoming::MOST)?;
+        // Messages wait while there is no room for their channel.
+        let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();
+        let channels: Vec<_> = names.iter().filter_map(open).collect();
+        if channels.is_empty() {
+            return self.watch.wait(most);
+        }
+        let (done, taking) = mpsc::channel();
+        self.store.write(Box::new(Incoming::new(channels, done)));
+        self.taking = Some(taking);
+        Ok(())
+    }
+
+    /// Finds out how far the channels are, and what the database promises.
+    fn look(&mut self) {
+        let (now, since) = (Now::read(), MessageId::before(self.looked_ms - LOOK_BACK_MS));
+        let found = self.watch.ends(since.place, &mut |name, last| {
+            // The database may not know yet that the channel was deleted.
+            if self
+                .hub
+                .channels
+                .deleted_at(name)
+                .is_none_or(|at_ms| MessageId::place_at(at_ms + 1) <= last.place)
+            {
+                self.hub.channels.hear_of(name, End { seq: last.seq, place: last.place }, now);
+            }
+        });
+        let promise = found.and_then(|()| self.watch.promise()).unwrap_or(Promise::Unavailable);
+        if !matches!(promise, Promise::Unavailable | Promise::NoReplica) {
+            self.looked_ms = now.unix_ms;
+        }
+        self.store.note_promise(promise);
     }
 }

@@ -9,7 +9,7 @@ use crate::cluster::discovery::{Registered, RunDir};
 use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ANYWHERE};
 use crate::cluster::ServerManager;
 use crate::config::{Choice, Config, Tls, PID_FILE};
-use crate::control::{port_holder, PidFile, Serving};
+use crate::control::{note_store, port_holder, PidFile, Serving};
 use crate::net;
 use crate::net::listener::Listener;
 use crate::services::Services;
@@ -25,7 +25,12 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use uuid::Uuid;
+
+/// How long a server waits for PostgreSQL, or for its own last run to be gone from there. A guess: both may have been
+/// started together.
+const WAIT_FOR_STORE: Duration = Duration::from_secs(30);
 
 /// A server that listens but does not serve yet.
 pub struct Started {
@@ -84,6 +89,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         None if config.database => open_database(&data_dir, now)?,
         None => None,
     };
+    note_store(&data_dir, config.store.as_ref());
 
     let held = RefCell::new(sockets);
     let listen = |addr| match take(&mut held.borrow_mut(), addr) {
@@ -199,8 +205,19 @@ fn serve_tls(tls: &Tls, listener: &mut Listener, name: &str, data_dir: &Path) ->
 
 /// Opens the database that all servers share.
 fn open_shared(store: &Address, name: &str) -> anyhow::Result<Box<dyn Database>> {
-    let database = Postgres::open(store.clone(), name).with_context(|| format!("cannot open {store}"))?;
-    Ok(Box::new(database))
+    let (until, mut is_told) = (Instant::now() + WAIT_FOR_STORE, false);
+    loop {
+        match Postgres::open(store.clone(), name, None) {
+            Ok(database) => return Ok(Box::new(database)),
+            Err(error) if matches!(error.kind, Kind::Away | Kind::InUse) && Instant::now() < until => {
+                if !std::mem::replace(&mut is_told, true) {
+                    log::warn!("{error}; trying again for {} seconds", WAIT_FOR_STORE.as_secs());
+                }
+                std::thread::sleep(WAIT_FOR_STORE / 120);
+            }
+            Err(error) => return Err(error).with_context(|| format!("cannot open {store}")),
+        }
+    }
 }
 
 /// Opens the database. If the disk is full, the server keeps everything in memory: it can still serve.

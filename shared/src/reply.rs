@@ -214,6 +214,20 @@ pub struct ServerInfo {
 pub struct ServersReply {
     /// One row per server.
     pub servers: Vec<ServerInfo>,
+    /// The database that they share, if they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreInfo>,
+}
+
+/// What a shared database promises right now.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct StoreInfo {
+    /// Whether kept channels take messages.
+    pub writable: bool,
+    /// `two-machines`, `two-machines-soon`, `one-machine`, `no-replica` or `unavailable`.
+    pub promise: String,
+    /// The same for people.
+    pub about: String,
 }
 
 /// One channel, as `channels` shows it.

@@ -340,7 +340,8 @@ impl Channel {
                 state.subscribers = None;
             }
         }
-        let transient = state.seq == self.base && self.earlier == 0 || is_inbox(&self.name);
+        let transient =
+            state.seq == self.base && self.earlier == 0 && state.ordered.is_none() || is_inbox(&self.name);
         if transient && state.is_idle() {
             last_seq.fetch_max(state.seq, Ordering::AcqRel);
             state.dead = true;

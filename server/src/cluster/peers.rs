@@ -566,7 +566,9 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, run: &frame::Run<'_>, batch: &mut Batch)
         let receivers = deliver_part(hub, peer, run, part.messages.clone(), batch);
         let first_seq = run.first_seq + part.messages.start as u64;
         let taken = Taken {
-            origin: Some(peer.origin.clone()),
+            origin: Some(
+                hub.channels.order.origin().filter(|_| run.is_ordered).unwrap_or(&peer.origin).clone(),
+            ),
             published: Published { first_seq, first_id: run.first_id.after(part.messages.start), receivers },
         };
         let keys: Vec<_> = run.once.iter().filter_map(|keys| keys.within(&part.messages)).collect();

@@ -1,7 +1,7 @@
 //! The table of options and the command line built from it. One row defines an option's flag, environment
 //! variable, key in the configuration file, and help text. The parent module decides what the values mean.
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, ArgGroup, Command};
 use hubbub_shared::encoding::text::wrapped;
 
 /// One option, for all sources.
@@ -161,7 +161,7 @@ options! {
         "Keep channels and messages in hubbub.db in the data folder, so that a restart forgets nothing";
     "store" "URL" ["hubbub.db"]
         "A PostgreSQL database that all servers of the cluster share, such as postgres://hubbub@db.example.org/hubbub. \
-         All users of this machine can see flags, so a password belongs into the file or the environment";
+         All users of this machine can see flags, so a password belongs in the file or the environment";
     "keep" "CHANNEL=TIME" ["none"] (many)
         "Channels whose messages are committed to disk before they are acknowledged, and for how long they are kept, \
          such as alerts.>=30d or audit=forever/1GiB";
@@ -240,6 +240,20 @@ pub fn command() -> Command {
                         .help("The copy, which must not exist yet"),
                 )
                 .args(args(|option| option.finds)),
+        )
+        .subcommand(
+            Command::new("migrate")
+                .about("Copy the data of a stopped server from its data folder to PostgreSQL, or back")
+                .after_help(
+                    "Give it the server's --config, or its --name and --data-dir. A password may be in PGPASSWORD. The \
+                     source stays as it is.\n\n\
+                     Example: hubbubd migrate --to postgres://hubbub@db.example.org/hubbub\n\n\
+                     Exit codes: 0 the copy is complete, 2 it is not.",
+                )
+                .arg(Arg::new("to").long("to").value_name("URL").help("Add hubbub.db to this database"))
+                .arg(Arg::new("from").long("from").value_name("URL").help("Make a new hubbub.db from this database"))
+                .group(ArgGroup::new("way").args(["to", "from"]).required(true))
+                .args(args(|option| ["name", "data-dir"].contains(&option.name))),
         )
         .subcommand(
             Command::new("status")

@@ -2,21 +2,33 @@
 
 use super::find::data_dir;
 use crate::config::Finding;
-use anyhow::Context;
+use anyhow::{bail, Context};
 use hubbub_hub::Stamp;
-use hubbub_store::{Reader, Report, SqliteReader};
+use hubbub_store::{Address, Reader, Report, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Exit code: the database is good, or the copy is complete.
 const GOOD: u8 = 0;
 /// Exit code: the database is damaged.
 const DAMAGED: u8 = 1;
+/// The file in a data folder whose server uses PostgreSQL. It has the address, without the password.
+const STORE_FILE: &str = "store";
+
+/// Notes where a server keeps its data, so that nobody takes a `hubbub.db` of earlier times for a backup.
+pub fn note_store(folder: &Path, store: Option<&Address>) {
+    let path = folder.join(STORE_FILE);
+    // The server works without it.
+    let _ = match store {
+        Some(store) => std::fs::write(path, format!("{store}\n")),
+        None => std::fs::remove_file(path),
+    };
+}
 
 /// Reads the whole database, prints what is in it and what is wrong with it, and returns the exit code.
 pub fn check_database(wanted: &Finding, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
-    let folder = data_dir(wanted)?;
+    let folder = with_file(wanted)?;
     let report = hubbub_store::check(&folder)?;
     if json {
         let Report { channels, messages, bytes, damage, oddities, .. } = &report;
@@ -59,9 +71,21 @@ fn print(folder: &Path, report: &Report, out: &mut impl Write) -> io::Result<()>
 
 /// Writes a consistent copy of the database to a new file.
 pub fn backup(wanted: &Finding, to: &Path, out: &mut impl Write) -> anyhow::Result<u8> {
-    let folder = data_dir(wanted)?;
+    let folder = with_file(wanted)?;
     SqliteReader::open(&folder)?.backup(to)?;
     let bytes = std::fs::metadata(to).with_context(|| format!("cannot read {}", to.display()))?.len();
     writeln!(out, "copied the database of {} to {} ({bytes} bytes)", folder.display(), to.display())?;
     Ok(GOOD)
+}
+
+/// The data folder, unless its server uses PostgreSQL.
+fn with_file(wanted: &Finding) -> anyhow::Result<PathBuf> {
+    let folder = data_dir(wanted)?;
+    if let Ok(store) = std::fs::read_to_string(folder.join(STORE_FILE)) {
+        bail!(
+            "this server keeps its data in {}: copy that with pg_dump, and check it with pg_amcheck",
+            store.trim()
+        );
+    }
+    Ok(folder)
 }

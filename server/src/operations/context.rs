@@ -287,7 +287,17 @@ pub fn gather<L: Merge + Default>(
         let (limit, channel) = (question.limit(), question.channel().map(str::to_owned));
         let (client, login) = (asker.caller.client.clone(), asker.caller.login.clone());
         let access = asker.server.access.clone();
-        Some(ask(asker, &question, to, move |from| {
+        Some(ask(asker, &question, to, move |mut from| {
+            let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
+            let unread = refusals.find(|refusal| refusal.code == Code::Storage);
+            if let Some(refusal) = unread.filter(|_| from.hub.channels.order.origin().is_some()) {
+                // Only the shared database has the messages of a durable channel.
+                let found = channel.as_ref().and_then(|name| from.hub.channels.find(name));
+                if found.is_none_or(|channel| channel.is_durable()) {
+                    return Err(refusal.clone());
+                }
+                from.missing.push(from.hub.name.clone());
+            }
             from.answers.iter().flatten().for_each(|answer| lists::merge(&mut list, answer));
             if let (Some(list), false) = (&mut list, access.is_plain()) {
                 // Whoever may read a channel may know who else does.

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// A reply to one message of a run, with the id of its command.
+#[derive(Clone)]
 pub struct Ack {
     /// The index of the message.
     pub n: usize,
@@ -27,6 +28,7 @@ pub struct Ack {
 }
 
 /// A run on its way to the disk.
+#[derive(Clone)]
 pub struct Durable {
     channel: Arc<Channel>,
     from: ClientName,
@@ -47,6 +49,7 @@ pub struct Durable {
 }
 
 /// Consecutive messages of a run.
+#[derive(Clone)]
 struct Part {
     messages: Range<usize>,
     /// Whether they were committed before, under the same keys.
@@ -58,26 +61,26 @@ struct Part {
 impl Durable {
     /// Packs a run.
     pub fn new(
-        server: &Server,
+        hub: &Hub,
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
         from: &ClientName,
         items: &[Item<'_>],
         acks: Vec<Ack>,
-        batch: &Batch,
+        at: Stamp,
     ) -> Durable {
-        let (at, channels) = (batch.stamp, &server.hub.channels);
+        let channels = &hub.channels;
         let first_id = channels.history.next_id(at.unix_ms(), items.len());
         Durable {
             channel: channel.clone(),
             from: from.clone(),
             client: publisher.client.cloned(),
             echo: publisher.echo,
-            origin: channels.order.origin().map_or_else(|| server.hub.origin.clone(), |all| all.to_string()),
+            origin: channels.order.origin().map_or_else(|| hub.origin.clone(), |all| all.to_string()),
             messages: Past::pack(publisher.name, items, first_id, at.unix_ms()),
             keys: publisher.once.iter().map(Keys::to_owned).collect(),
             acks,
-            floor: channel.last_seq(),
+            floor: if channels.order.origin().is_some() { channel.end().seq } else { channel.last_seq() },
             first_id,
             at,
             parts: Vec::new(),
@@ -88,6 +91,11 @@ impl Durable {
     /// The same for a message that was scheduled. The schedule goes when the message is on disk.
     pub fn of_schedule(self, schedule: Arc<Scheduled>) -> Durable {
         Durable { schedule: Some(schedule), ..self }
+    }
+
+    /// The same without its publisher, who is told that nobody knows what became of it.
+    pub fn unanswered(&self) -> Durable {
+        Durable { client: None, echo: true, acks: Vec::new(), schedule: None, ..self.clone() }
     }
 
     /// Has it written.
@@ -129,7 +137,7 @@ impl Durable {
                 }
             };
             if !keys.is_empty() {
-                let taken = Taken { origin: None, published };
+                let taken = Taken { origin: hub.channels.order.origin().cloned(), published };
                 let mut once = hub.once.lock();
                 keys.iter().for_each(|keys| {
                     let taken = Taken { published: published.after(keys.at), ..taken.clone() };
@@ -256,6 +264,10 @@ impl Job for Durable {
         Ok(())
     }
 
+    fn doubt(&self) -> Option<Box<dyn Job>> {
+        Some(Box::new(Doubt(vec![self.unanswered()])))
+    }
+
     fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
         if let Err(refusal) = result.and_then(|()| self.deliver(hub, batch)) {
             self.refuse(&refusal, hub, batch);
@@ -267,6 +279,35 @@ impl Job for Durable {
         if let Some(client) = &self.client {
             answered(client, hub);
         }
+    }
+}
+
+/// Runs whose commit was not confirmed. If they are there, they are delivered after all. Otherwise no group would get them,
+/// though their publisher is answered `ok` when it repeats them.
+pub struct Doubt(pub Vec<Durable>);
+
+impl Job for Doubt {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn adds(&self) -> Vec<Adds> {
+        self.0.iter().flat_map(Job::adds).collect()
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+        for run in &mut self.0 {
+            run.parts.retain(|part| !part.is_repeated);
+            let Some(first) = run.parts.first() else { continue };
+            if !transaction.has_own(&run.channel.name, first.first_id.place)? {
+                run.parts.clear();
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
+        self.0.into_iter().for_each(|run| Box::new(run).finish(result.clone(), hub, batch));
     }
 }
 

@@ -8,6 +8,7 @@ mod context;
 mod durable;
 mod enforce;
 mod groups;
+mod incoming;
 mod logins;
 mod ongoing;
 mod publish;
@@ -20,6 +21,7 @@ mod transfer;
 
 pub use context::{done, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
 pub use durable::Ack;
+pub use incoming::Incoming;
 pub use logins::Check;
 pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages};

@@ -201,7 +201,8 @@ impl Server {
             // It may have been removed, and made again as a durable one.
             let channel = self.hub.channels.open(grant.name(), batch.now)?;
             if channel.is_durable() {
-                let run = Durable::new(self, &channel, &publisher, &caller.name, items, acks(), batch);
+                let run =
+                    Durable::new(&self.hub, &channel, &publisher, &caller.name, items, acks(), batch.stamp);
                 return run.submit(self).map(|()| None);
             }
         }
@@ -253,7 +254,8 @@ pub fn publish_one(
     };
     Ok(published.map_or(Outcome::Later, |published| {
         let Published { first_seq: seq, first_id: id, receivers: subscribers } = published;
-        let origin = server.hub.origin.clone();
+        let common = server.hub.channels.order.origin().filter(|_| grant.channel.is_durable());
+        let origin = common.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
         Outcome::Reply(Reply::Published(PublishedReply { origin, seq, id, subscribers }))
     }))
 }

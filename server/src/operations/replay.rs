@@ -4,12 +4,16 @@
 //! It reads pages from all servers until there are no more. Then a stand-in takes the client's place as a subscriber, and
 //! it reads once more. What was published before the stand-in came is in the last pages, and what was published after is
 //! with the stand-in. In the end, the client takes its own place.
+//!
+//! Where servers share a database, a page may be ahead of what this server has delivered, or behind a commit that was under
+//! way. The common numbers show both ([`Numbered`]).
 
 use super::channels::subscribed;
 use super::context::{Asker, Outcome, Result};
 use crate::cluster::lists::{self, Listing};
 use crate::cluster::questions::Question;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo};
+use hubbub_hub::order::End;
 use hubbub_hub::{is_servers_own, Batch, Client, Hub, Subscription};
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::event::{Event, Incoming, Message};
@@ -17,7 +21,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The clocks of servers differ by less than this, it is hoped. A guess. Other servers' messages of this time are read
@@ -26,6 +30,8 @@ const CLOCKS_DIFFER_MS: i64 = 5_000;
 
 /// How often a page is asked for again if this server's disk does not answer.
 const MAX_TRIES: usize = 3;
+/// How many reads it waits for this server to deliver what the client has already. A guess: one or two are enough.
+const MAX_WAITS: usize = 100;
 
 /// What all servers have found, and those that did not answer.
 type Found = (Page, Vec<String>);
@@ -50,6 +56,22 @@ pub struct Replay {
     late: Vec<(u64, u64)>,
     stand_in: Option<Arc<Client>>,
     missing: BTreeSet<String>,
+    numbered: Numbered,
+}
+
+/// What the client has of the messages that all servers number together.
+#[derive(Default)]
+struct Numbered {
+    /// Whether the message of `since` was looked for.
+    has_looked: bool,
+    /// Its channel, if it is one of these. The client has everything before it there.
+    since_in: Option<String>,
+    /// The last one in each channel.
+    last: HashMap<String, End>,
+    /// The last message before which one seemed to be missing.
+    hole: MessageId,
+    /// How many reads it has waited after the last page.
+    waits: usize,
 }
 
 impl Replay {
@@ -68,6 +90,7 @@ impl Replay {
             late: Vec::new(),
             stand_in: None,
             missing: BTreeSet::new(),
+            numbered: Numbered::default(),
         }
     }
 
@@ -98,11 +121,22 @@ impl Replay {
                     continue;
                 }
                 self.tries = 0;
+                let hub = &asker.server.hub;
+                if self.is_looking(hub) {
+                    let had = page.messages.iter().find(|message| message.id == Some(self.since));
+                    let had =
+                        had.and_then(|message| Some((message.channel.clone(), numbered(message, hub)?)));
+                    self.numbered.since_in = had.as_ref().map(|(channel, _)| channel.clone());
+                    self.numbered.last.extend(had);
+                    self.numbered.has_looked = true;
+                    continue;
+                }
                 self.missing.extend(missing);
-                page.messages
-                    .iter()
-                    .for_each(|message| self.send(message, client, asker.server, asker.batch));
-                if let Some(until) = page.until {
+                // While it waits, the stand-in gets all that is new.
+                let page = if self.numbered.waits > 0 { Page::default() } else { page };
+                if !self.send_page(&page, client, asker) {
+                    self.after = earlier(self.after);
+                } else if let Some(until) = page.until {
                     self.after = until;
                     let forgotten = earlier(until);
                     self.sent = self.sent.split_off(&forgotten);
@@ -110,7 +144,7 @@ impl Replay {
                     if let Err(refusal) = self.hold(client, asker) {
                         return Some(Err(refusal));
                     }
-                } else if self.join(client, asker) {
+                } else if !self.is_ahead(asker) && self.join(client, asker) {
                     let patterns = self.new.iter().map(|new| &new.pattern);
                     return Some(Ok(Outcome::Reply(subscribed(patterns, client, asker.server, asker.batch))));
                 }
@@ -122,12 +156,52 @@ impl Replay {
         }
     }
 
+    /// Whether the next page is only for finding the message of `since`.
+    fn is_looking(&self, hub: &Hub) -> bool {
+        !self.is_time && !self.numbered.has_looked && hub.channels.order.origin().is_some()
+    }
+
+    /// Sends a page. Returns false at a new hole: that message may have been committed after its page was read.
+    fn send_page(&mut self, page: &Page, client: &Arc<Client>, asker: &mut Asker<'_>) -> bool {
+        for message in &page.messages {
+            if let Some((id, end)) = message.id.zip(numbered(message, &asker.server.hub)) {
+                let last = self.numbered.last.entry(message.channel.clone()).or_insert(end);
+                if end.seq > last.seq + 1 && id > self.numbered.hole {
+                    self.numbered.hole = id;
+                    return false;
+                }
+                *last = if end.seq > last.seq { end } else { *last };
+            }
+            self.send(message, client, asker.server, asker.batch);
+        }
+        true
+    }
+
+    /// Whether the client has messages that this server is still to deliver. It would get them twice.
+    fn is_ahead(&mut self, asker: &Asker<'_>) -> bool {
+        let (channels, mut is_ahead) = (&asker.server.hub.channels, false);
+        for (name, last) in &self.numbered.last {
+            channels.hear_of(name, *last, asker.batch.now);
+            is_ahead |= channels.find(name).is_some_and(|channel| channel.end().seq < last.seq);
+        }
+        self.numbered.waits = if is_ahead { (self.numbered.waits + 1) % MAX_WAITS } else { 0 };
+        self.numbered.waits > 0
+    }
+
     /// Asks all servers, and this one's disk, for the next page.
     fn ask(&mut self, client: &Arc<Client>, asker: &mut Asker<'_>) -> Option<()> {
         let Asker { server, batch, .. } = asker;
         let patterns: Vec<Pattern> = self.new.iter().map(|new| new.pattern.clone()).collect();
+        let (is_looking, channels) = (self.is_looking(&server.hub), &server.hub.channels);
+        let is_durable = |pattern: &Pattern| {
+            let (name, has_rule) = (pattern.as_str(), channels.history.rule(pattern.as_str()).is_some());
+            !pattern.is_wild() && channels.find(name).map_or(has_rule, |channel| channel.is_durable())
+        };
+        // A shared database has all of a durable channel, whichever servers are gone.
+        let is_shared = channels.order.origin().is_some() && patterns.iter().all(is_durable);
         let everyone = server.cluster.everyone();
-        if self.after == self.since && !self.is_time {
+        let is_exact = is_shared && patterns.len() == 1 && self.numbered.since_in.is_some();
+        if self.after == self.since && !self.is_time && !is_looking && !is_exact {
             let history = &server.hub.channels.history;
             // The messages of one channel are always delivered in the order of their ids.
             let has_many = patterns.len() > 1 || patterns.iter().any(Pattern::is_wild);
@@ -141,7 +215,11 @@ impl Replay {
                 self.after = MessageId { place: first, ..self.since };
             }
         }
-        let place = lists::place_after(self.after, &server.hub);
+        let everyone = if is_shared || is_looking { Asked::default() } else { everyone };
+        let place = match is_looking {
+            true => self.since.place.saturating_sub(1),
+            false => lists::place_after(self.after, &server.hub),
+        };
         let here = self.here.get_or_insert_with(|| lists::after(patterns.clone(), place));
         let here = here(&server.hub, &server.services, batch)?.unwrap_or_default();
         self.here = None;
@@ -217,7 +295,13 @@ impl Replay {
         let Some(id) = message.id else { return };
         // The order of ids is certain for the messages of one server.
         let is_late = self.late.iter().any(|(first, last)| (*first..=*last).contains(&id.place));
-        let is_old = id <= self.since && (self.is_time || id.server == self.since.server && !is_late);
+        let is_certain = match numbered(message, &server.hub) {
+            Some(_) if self.numbered.since_in.as_ref() == Some(&message.channel) => true,
+            // It may have waited for another server's message, while a later one of another channel was delivered.
+            Some(_) if server.cluster.peers.any() => false,
+            _ => id.server == self.since.server && !is_late,
+        };
+        let is_old = id <= self.since && (self.is_time || is_certain);
         if is_old || !self.sent.insert(id) {
             return;
         }
@@ -227,6 +311,12 @@ impl Replay {
         let via = pattern.filter(|pattern| pattern.is_wild()).map(Pattern::as_str);
         deliver(message, via, number, client, &server.hub, batch);
     }
+}
+
+/// The number and place of a message, if all servers number it together.
+fn numbered(message: &Message, hub: &Hub) -> Option<End> {
+    let place = message.id?.place;
+    (**hub.channels.order.origin()? == *message.origin).then_some(End { seq: message.seq, place })
 }
 
 /// An id that is so much earlier that clocks do not matter.

@@ -202,7 +202,8 @@ impl Server {
         let channel = self.hub.channels.open(grant.name(), batch.now)?;
         if channel.is_durable() {
             let publisher = Publisher::named(&one.from, Reach::Cluster);
-            let run = Durable::new(self, &channel, &publisher, &caller.name, &[item], Vec::new(), batch);
+            let run =
+                Durable::new(&self.hub, &channel, &publisher, &caller.name, &[item], Vec::new(), batch.stamp);
             return run.of_schedule(one.clone()).submit(self).map(|()| false);
         }
         self.publish(&caller, &grant, Messages::new(&[item]), Vec::new, batch).map(|_| true)

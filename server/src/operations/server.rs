@@ -37,7 +37,8 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
     let servers = call.server.cluster.list(&call.server.hub, call.batch.now);
-    Ok(Outcome::Reply(Reply::Servers(ServersReply { servers })))
+    let store = call.server.store.as_ref().and_then(|store| store.health());
+    Ok(Outcome::Reply(Reply::Servers(ServersReply { servers, store })))
 }
 
 /// The reply says that everything before it is done, so it comes after messages that are on their way to the disk.

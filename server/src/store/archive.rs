@@ -3,7 +3,7 @@
 
 use super::{Job, Store, Then};
 use crate::services::{Archive, Import, LookUp, Page, Services};
-use hubbub_hub::{Batch, Hub, Since, Stamp};
+use hubbub_hub::{is_servers_own, Batch, Hub, Since, Stamp};
 use hubbub_shared::encoding::{json, MessageRef, Payload};
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
@@ -38,7 +38,10 @@ impl Archive for OnDisk {
         self.store.read(move |reader| -> Then {
             let answer = find(reader, &what, server).map_err(|error| {
                 log::error!("cannot read from the database: {error}");
-                Refusal::new(Code::Storage, "this server cannot read from its disk")
+                Refusal::new(
+                    Code::Storage,
+                    "this server cannot read from its database right now; try again later",
+                )
             });
             Box::new(move |hub, batch| services.archive_answers(hub, question, answer, batch))
         });
@@ -151,7 +154,11 @@ pub fn message(channel: &str, record: &Record<'_>, server: u16) -> Option<Messag
 
 /// The answer, as JSON.
 fn find(reader: &dyn Reader, what: &LookUp, server: u16) -> Result<String, Error> {
-    let message = |(channel, record): (&str, Record<'_>)| message(channel, &record, server);
+    let message = |(channel, record): (&str, Record<'_>)| {
+        // Each server tells of all others, so in a shared database such events are there once for each.
+        let is_foreign = record.server.is_some() && is_servers_own(channel);
+        message(channel, &record, server).filter(|_| !is_foreign)
+    };
     let json = match what {
         LookUp::Last { channel, since, limit } => {
             let after = match *since {

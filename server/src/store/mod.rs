@@ -5,6 +5,7 @@
 //! channels that have changed ([`saver`]).
 
 mod archive;
+mod health;
 mod saver;
 
 pub use archive::{message, OnDisk};
@@ -13,21 +14,25 @@ pub use saver::{as_stored, save_channel};
 use crate::access::records::Record;
 use crate::access::Access;
 use hubbub_hub::order::End;
-use hubbub_hub::{memory, Batch, Hub, Restored, Retention, Scheduled, Topic};
+use hubbub_hub::{memory, Batch, Hub, Now, Restored, Retention, Scheduled, Topic};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::Refusal;
+use hubbub_shared::reply::StoreInfo;
 use hubbub_store::{
-    self as store, Adds, Database, Durability, Error, Kind, Payload, Reader, Schedule, Transaction,
+    self as store, Adds, Database, Durability, Error, Kind, Payload, Promise, Reader, Schedule, Transaction,
 };
 use parking_lot::{Condvar, Mutex};
 use saver::{NextSave, Saver};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Jobs in one transaction, at the most, and their bytes. A guess at some ten milliseconds.
 const MAX_JOBS: usize = 4_096;
 const MAX_JOB_BYTES: usize = 8 << 20;
+/// How often a shared database is tried while it is away. A guess.
+const AGAIN: Duration = Duration::from_millis(500);
 
 /// Something to write that somebody waits for.
 pub trait Job: Send {
@@ -39,7 +44,11 @@ pub trait Job: Send {
     }
     /// Writes it. It is on disk when the transaction is committed.
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
-    /// It is on disk, or it is not and never will be. Runs on the executor.
+    /// Nobody knows whether it was committed. Returns a job that finds out, if something follows from that.
+    fn doubt(&self) -> Option<Box<dyn Job>> {
+        None
+    }
+    /// It is on disk, or it is refused. Runs on the executor.
     fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch);
 }
 
@@ -81,10 +90,11 @@ pub fn restore(database: &dyn Database, hub: &Hub) -> Result<(), Error> {
         });
         left_out += usize::from(!restored);
     })?;
-    if let Some(origin) = database.origin() {
+    if let Some((origin, mut watch)) = database.origin().zip(database.watch()?) {
         hub.channels.order.begin(origin);
-        reader.ends(0, &mut |name, last| {
-            if let Some(channel) = hub.channels.find(name) {
+        watch.ends(0, &mut |name, last| {
+            // Also those that only other servers have published to.
+            if let Ok(channel) = hub.channels.open(name, Now::read()) {
                 channel.begin_at(End { seq: last.seq, place: last.place });
             }
         })?;
@@ -96,7 +106,7 @@ pub fn restore(database: &dyn Database, hub: &Hub) -> Result<(), Error> {
 }
 
 /// A message that is to be published later, as the hub has it.
-pub fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
+fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
     Scheduled {
         id: MessageId { place: row.id, server },
         due_ms: row.due_ms,
@@ -133,9 +143,14 @@ pub struct Store {
 }
 
 /// What the writer's thread shares with others.
+#[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
+    /// What a shared database says of itself.
+    promise: Mutex<Option<Promise>>,
+    /// Whether the last transaction has failed.
+    is_failing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -151,7 +166,7 @@ struct Queue {
 impl Store {
     /// Starts the threads. The hub has what is in the database already.
     pub fn start(database: Box<dyn Database>, hub: &Arc<Hub>) -> Result<Store, Error> {
-        let shared = Arc::new(Shared { queue: Mutex::default(), more: Condvar::new() });
+        let shared = Arc::new(Shared::default());
         let (results, received) = async_channel::unbounded();
         let (reads, to_read) = async_channel::unbounded::<Read>();
         let reader = database.reader()?;
@@ -163,6 +178,7 @@ impl Store {
         let writer = Writer {
             saver: Saver::new(database, hub, results.clone()),
             shared: shared.clone(),
+            doubts: Vec::new(),
             results: results.clone(),
         };
         let read = move || {
@@ -193,6 +209,23 @@ impl Store {
         memory::may_hold(self.shared.queue.lock().bytes + bytes)
     }
 
+    /// What a shared database promises right now.
+    pub fn health(&self) -> Option<StoreInfo> {
+        let promise = (*self.shared.promise.lock())?;
+        let is_failing = promise != Promise::NoReplica && self.shared.is_failing.load(Ordering::Relaxed);
+        Some(health::describe(if is_failing { Promise::Unavailable } else { promise }))
+    }
+
+    /// A shared database was asked what it promises. The log tells of changes.
+    pub fn note_promise(&self, promise: Promise) {
+        let before = self.shared.promise.lock().replace(promise);
+        if before != Some(promise) {
+            let is_news = before.is_some() && promise != Promise::TwoMachines;
+            let level = if is_news { log::Level::Warn } else { log::Level::Info };
+            log::log!(level, "{}", health::describe(promise).about);
+        }
+    }
+
     /// Has something read.
     pub fn read(&self, read: impl FnOnce(&dyn Reader) -> Then + Send + 'static) {
         // The reader lives until the store is closed.
@@ -220,6 +253,8 @@ impl Store {
 /// The writer's thread.
 struct Writer {
     saver: Saver,
+    /// They go first in each transaction, until one is committed.
+    doubts: Vec<Box<dyn Job>>,
     shared: Arc<Shared>,
     results: async_channel::Sender<Vec<Then>>,
 }
@@ -230,7 +265,7 @@ impl Writer {
         loop {
             let (jobs, is_closing) = self.next_jobs(&mut next);
             let is_idle = jobs.is_empty();
-            if !is_idle {
+            if !is_idle || self.is_waiting() {
                 self.commit(jobs);
             }
             if is_closing && is_idle {
@@ -239,7 +274,16 @@ impl Writer {
             if next.at <= Instant::now() {
                 next = self.saver.save();
             }
+            self.shared.is_failing.store(self.saver.problem.is_some(), Ordering::Relaxed);
+            if self.is_waiting() {
+                next.at = next.at.min(Instant::now() + AGAIN);
+            }
         }
+    }
+
+    /// Whether it waits for a shared database to come back. It tries even if nobody publishes.
+    fn is_waiting(&self) -> bool {
+        !self.doubts.is_empty() || matches!(self.saver.problem, Some(Kind::Away | Kind::Unsure))
     }
 
     /// Waits for jobs, or until channels are to be saved.
@@ -271,28 +315,28 @@ impl Writer {
     /// Writes the jobs in one transaction.
     fn commit(&mut self, mut jobs: Vec<Box<dyn Job>>) {
         let (is_shared, hub) = (self.saver.database.origin().is_some(), self.saver.hub.clone());
+        let doubts = self.doubts.len();
+        jobs.splice(..0, self.doubts.drain(..));
         let adds: Vec<Adds> = jobs.iter().filter(|_| is_shared).flat_map(|job| job.adds()).collect();
-        let written = self.saver.transact(Durability::Disk, &adds, |transaction| {
-            jobs.iter_mut().try_for_each(|job| job.write(transaction, &hub))
-        });
-        let result = written.map_err(|error| refusal(&error));
+        let written = if *self.shared.promise.lock() == Some(Promise::NoReplica) {
+            // The commit would wait for ever, and hold its channels.
+            Err(Error { kind: Kind::Away, message: "the replica is away".to_owned() })
+        } else {
+            self.saver.transact(Durability::Disk, &adds, |transaction| {
+                jobs.iter_mut().try_for_each(|job| job.write(transaction, &hub))
+            })
+        };
+        self.shared.is_failing.store(self.saver.problem.is_some(), Ordering::Relaxed);
+        if let Err(error) = &written {
+            self.doubts.extend(jobs.drain(..doubts));
+            self.doubts
+                .extend(jobs.iter().filter(|_| error.kind == Kind::Unsure).filter_map(|job| job.doubt()));
+        }
+        let result = written.map_err(|error| health::refusal(&error, is_shared));
         let then = |job: Box<dyn Job>| -> Then {
             let result = result.clone();
             Box::new(move |hub, batch| job.finish(result, hub, batch))
         };
         let _ = self.results.send_blocking(jobs.into_iter().map(then).collect());
     }
-}
-
-/// What a client is told if the disk does not take its message.
-fn refusal(error: &Error) -> Refusal {
-    let message = match error.kind {
-        Kind::Away => "the database does not accept messages at the moment, so this one is not kept; try again later",
-        Kind::Unsure => {
-            "the database has gone away while it wrote this message, which may be kept or not; publish it again to be sure"
-        }
-        Kind::Full => "the disk of this server is full, so it cannot keep this message; try again later",
-        _ => "this server cannot write to its disk, so it cannot keep this message; try again later",
-    };
-    Refusal::new(Code::Storage, message)
 }

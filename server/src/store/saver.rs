@@ -42,7 +42,7 @@ pub struct Saver {
     pub hub: Arc<Hub>,
     results: Sender<Vec<Then>>,
     /// What is wrong with the disk, if it failed last time.
-    problem: Option<String>,
+    pub problem: Option<Kind>,
     /// When to delete old messages again.
     next_clean: Instant,
     /// When to sync what was saved, if it is not yet.
@@ -93,7 +93,10 @@ impl Saver {
 
     fn clean(&mut self, now: Instant) -> Result<(), Error> {
         if self.next_clean <= now {
-            let has_more = self.database.clean(Now::read().unix_ms, MAX_DELETED)?;
+            let has_more = self
+                .database
+                .clean(Now::read().unix_ms, MAX_DELETED)
+                .inspect_err(|error| log::debug!("cannot delete old messages: {error}"))?;
             self.next_clean = if has_more { now } else { now + IDLE };
         }
         Ok(())
@@ -176,7 +179,8 @@ impl Saver {
                 transaction.commit()
             });
             tries += 1;
-            if tries == MAX_TRIES || !matches!(&written, Err(error) if error.kind == Kind::InUse) {
+            let is_last = tries == MAX_TRIES || self.database.origin().is_none();
+            if is_last || !matches!(&written, Err(error) if error.kind == Kind::InUse) {
                 break written;
             }
         };
@@ -190,7 +194,8 @@ impl Saver {
     /// Tells the operator when the disk fails, and when it works again.
     pub fn note(&mut self, result: &Result<(), Error>) {
         let problem = result.as_ref().err().map(|error| error.message.clone());
-        if problem.is_some() == self.problem.is_some() {
+        let before = std::mem::replace(&mut self.problem, result.as_ref().err().map(|error| error.kind));
+        if problem.is_some() == before.is_some() {
             return;
         }
         match &problem {
@@ -199,7 +204,6 @@ impl Saver {
             ),
             None => log::info!("it works again; everything is saved"),
         }
-        self.problem.clone_from(&problem);
         let announce: Then = Box::new(move |hub, batch| {
             let problem = problem.as_deref();
             hub.announce(&SysEvent::ServerDisk { name: &hub.name, origin: &hub.origin, problem }, batch);

@@ -1,5 +1,7 @@
 //! The database of one server: messages, channels, schedules and the queues of groups, in one SQLite file,
-//! `hubbub.db`. This crate is plain functions that block: it starts no thread and knows no async runtime. The server
+//! `hubbub.db`, or in a PostgreSQL database that all servers share.
+//!
+//! This crate is plain functions that block: it starts no thread and knows no async runtime. The server
 //! calls [`Database`] from the one thread that writes, and any number of [`Reader`]s from threads for blocking work.
 //!
 //! Whatever is written or read is borrowed ([`Record`], [`Channel`], …), so that a message costs no allocation here.
@@ -24,12 +26,14 @@
 //! # }
 //! ```
 
+mod copy;
 mod error;
 mod page;
 mod postgres;
 mod sqlite;
 mod traits;
 
+pub use copy::{copy, Copied};
 pub use error::{Error, Kind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
@@ -46,7 +50,7 @@ pub struct Record<'a> {
     pub seq: u64,
     /// The id of the server run that accepted it.
     pub origin: &'a str,
-    /// The number of the server that accepted it, if that was another one. The same for all of a run.
+    /// The number of the server that accepted it, if that was another one.
     pub server: Option<u16>,
     /// When, in milliseconds since 1970.
     pub at_ms: i64,

@@ -133,6 +133,17 @@ impl Page {
         Ok(true)
     }
 
+    /// Leaves the last place to the next page, if there is one: several servers may have used it, and the limit may have
+    /// come between their messages.
+    pub(crate) fn end_between_places(&mut self) {
+        let Some(last) = self.entries.last().filter(|_| self.has_more).map(|entry| entry.place) else {
+            return;
+        };
+        if let Some(before) = self.entries.iter().rposition(|entry| entry.place < last) {
+            self.entries.truncate(before + 1);
+        }
+    }
+
     /// Turns the order around.
     pub(crate) fn reverse(&mut self) {
         self.entries.reverse();

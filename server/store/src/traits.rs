@@ -87,6 +87,14 @@ pub trait Transaction {
     fn last_place_of(&mut self, _channel: &str) -> Result<u64, Error> {
         Ok(0)
     }
+    /// Has the common numbers of a channel begin after this one, if servers share the database and have given none yet.
+    fn continue_after(&mut self, _channel: &str, _seq: u64) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Whether a message of this server is there, after its commit has ended in [`crate::Kind::Unsure`].
+    fn has_own(&mut self, _channel: &str, _place: u64) -> Result<bool, Error> {
+        Ok(false)
+    }
     /// Adds a message to a recent channel. It has its number already. Does nothing if the place is there.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
     /// Adds a message of an earlier time, such as from an export. If another one has its place, it gets the next free
@@ -131,15 +139,18 @@ pub trait Transaction {
     fn remove_job(&mut self, queue: i64, place: u64) -> Result<(), Error>;
     /// Removes a queue with its jobs.
     fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error>;
-    /// Takes over the schedules of nobody, and those of servers that are gone. They get new ids.
-    fn adopt_schedules(
+    /// Removes the first messages that applications have published to these channels: at most `most` of about `bytes`. They
+    /// have no place, time or number yet. The transaction must have begun with the channels.
+    fn take_incoming(
         &mut self,
-        _new_id: &mut dyn FnMut() -> u64,
-        _each: &mut dyn FnMut(Schedule<'_>),
+        _channels: &[&str],
+        _most: usize,
+        _bytes: usize,
+        _each: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
         Ok(())
     }
-    /// Commits. After an error, nothing of the transaction is there, and no number is used up.
+    /// Commits. After any error but [`crate::Kind::Unsure`], nothing of the transaction is there, and no number is used up.
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }
 
@@ -161,10 +172,8 @@ pub trait Reader: Send {
     fn follow(&self, _channel: &str, _after: u64, _most: usize, _bytes: usize) -> Result<Page, Error> {
         Ok(Page::default())
     }
-    /// Calls `each` for every channel that servers number together and that has something after a place.
-    fn ends(&self, _after: u64, _each: &mut dyn FnMut(&str, End)) -> Result<(), Error> {
-        Ok(())
-    }
+    /// How many messages all channels have.
+    fn messages(&self) -> Result<u64, Error>;
     /// Calls `each` for every channel, also for the deleted ones.
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
     /// Calls `each` for every schedule, the first due first.
@@ -185,25 +194,32 @@ pub trait Reader: Send {
     ) -> Result<(Vec<Job>, bool), Error>;
     /// Writes a consistent copy to a new file while the writer goes on. Refuses a path that exists.
     fn backup(&self, to: &Path) -> Result<(), Error>;
-    /// What a commit survives right now, in words for people.
-    fn promise(&self) -> Result<Promise, Error>;
 }
 
-/// What a message survives that was answered.
+/// What a shared database can promise for a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promise {
-    /// A crash of this machine, but not the loss of its disk.
-    ThisDisk,
-    /// The same for the machine of the database.
+    /// Nothing: it does not answer, or refuses.
+    Unavailable,
+    /// Nothing: a commit would wait for a replica that is away.
+    NoReplica,
+    /// It survives a crash, but not the loss of the database's disk.
     OneMachine,
-    /// The loss of one of two machines, except for the last moments.
+    /// It survives the loss of one of two machines, except in its first moments.
     TwoMachinesSoon,
-    /// The loss of one of two machines.
+    /// It survives the loss of one of two machines.
     TwoMachines,
 }
 
-/// Waits for what others write.
+/// Looks at what others do in a shared database.
 pub trait Watch: Send {
-    /// Returns when there may be something new, and after this time in any case.
+    /// Returns when an application may have published something, and after this time in any case.
     fn wait(&mut self, most: Duration) -> Result<(), Error>;
+    /// The channels of the first messages that applications have published, if this server is to take them.
+    fn incoming(&mut self, most: usize) -> Result<Vec<String>, Error>;
+    /// Calls `each` for every channel that servers number together and that has something after a place. After 0, that
+    /// includes the other channels with messages.
+    fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error>;
+    /// What a commit survives right now.
+    fn promise(&mut self) -> Result<Promise, Error>;
 }

@@ -293,7 +293,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     if s.is_self { " (this one)" } else { "" }
                 ));
             }
-            count(list.servers.len(), "server")
+            let store = list.store.as_ref().map(|store| format!("; {}", store.about));
+            count(list.servers.len(), "server") + &store.unwrap_or_default()
         }
         Reply::Channels(list) => {
             for c in &list.channels {

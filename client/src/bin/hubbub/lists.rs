@@ -102,7 +102,9 @@ pub struct ServersArgs {}
 pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
     globals
         .ask("servers", (), |list: &ServersReply, out| {
-            print(out, &show::servers(&list.servers, out.style), "no servers", false, &[])
+            print(out, &show::servers(&list.servers, out.style), "no servers", false, &[])?;
+            let Some(store) = &list.store else { return Ok(()) };
+            out.bytes(&crate::output::notice(&store.about))
         })
         .await
 }

@@ -74,6 +74,11 @@ impl FromStr for Address {
         if !Address::is_one(text) {
             return Err("it must be like postgres://USER@HOST/DATABASE".to_owned());
         }
+        // Otherwise a part of the password would be shown as the host.
+        if text.matches('@').count() > 1 || text.split_once('@').is_some_and(|(login, _)| login.contains('?'))
+        {
+            return Err("write @ as %40 and ? as %3F in names and passwords".to_owned());
+        }
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let (mut trust, mut file, mut rest) = (Trust::Any, None, Vec::new());
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -88,8 +93,8 @@ impl FromStr for Address {
                 },
             }
         }
-        if let Trust::Name(root) = &mut trust {
-            *root = file;
+        if let Some(file) = file {
+            trust = Trust::Name(Some(file).filter(|file| file.as_os_str() != "system"));
         }
         let plain = match rest.is_empty() {
             true => base.to_owned(),
@@ -116,11 +121,14 @@ impl FromStr for Address {
 /// The same without the password.
 fn hidden(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let end = rest.find(['/', '?']).unwrap_or(rest.len());
-    match rest[..end].rfind('@').and_then(|at| Some((rest[..at].find(':')?, at))) {
-        Some((colon, at)) => format!("{scheme}://{}:***{}", &rest[..colon], &rest[at..]),
-        None => text.to_owned(),
-    }
+    let rest = match rest.split_once('@').and_then(|(login, place)| Some((login.split_once(':')?.0, place))) {
+        Some((user, place)) => format!("{user}:***@{place}"),
+        None => rest.to_owned(),
+    };
+    let Some((base, query)) = rest.split_once('?') else { return format!("{scheme}://{rest}") };
+    let pairs =
+        query.split('&').map(|pair| if pair.starts_with("password=") { "password=***" } else { pair });
+    format!("{scheme}://{base}?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 
 /// Without the password.
@@ -140,6 +148,8 @@ mod tests {
         for (text, hosts, shown) in [
             ("postgres://hub@db/hubbub", "db:5432", "postgres://hub@db/hubbub"),
             ("postgresql://hub:s:3@a:1,b:2/x", "a:1 b:2", "postgresql://hub:***@a:1,b:2/x"),
+            ("postgres://hub:s/3@db/x", "db:5432", "postgres://hub:***@db/x"),
+            ("postgres://db/x?user=hub&password=s3", "db:5432", "postgres://db/x?user=hub&password=***"),
             ("postgres:///x?host=/run/postgresql", "/run/postgresql", "postgres:///x?host=/run/postgresql"),
             ("postgres://h/x?sslmode=verify-full", "h:5432", "postgres://h/x?sslmode=verify-full"),
         ] {
@@ -149,6 +159,7 @@ mod tests {
         }
         let address: Address = "postgres://h/x?sslmode=verify-full&sslrootcert=/ca.pem".parse().unwrap();
         assert_eq!(address.trust, Trust::Name(Some("/ca.pem".into())));
+        assert!("postgres://hub:s@3@db/x".parse::<Address>().unwrap_err().contains("%40"));
         assert!("mysql://h/x".parse::<Address>().is_err());
         assert!("postgres://h/x?colour=red".parse::<Address>().unwrap_err().contains("colour"));
     }

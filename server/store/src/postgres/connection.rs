@@ -16,20 +16,29 @@ use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio_postgres::config::SslMode;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{AsyncMessage, Client, Error as Failure, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Error as Failure, Row, SimpleQueryMessage, Statement};
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 /// How long one server may take to accept a connection. A guess: some round trips on a bad line.
 const CONNECT: Duration = Duration::from_secs(3);
 /// How long a statement may take. A guess: a replica that is a little behind, or a large page from a slow disk.
-const ANSWER: Duration = Duration::from_secs(15);
+const ANSWER: Duration = Duration::from_secs(10);
 /// A machine that says nothing for so long is gone.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// What holds for each connection, whatever the operator has set for applications.
+/// - A hub that hangs or whose machine is gone lets go of its channels before the others stop waiting for them.
+/// - No statement is cancelled, and the warning is heard if somebody cancels a commit.
+/// - Plans last long. One that was made for an empty table must be good for a full one.
+const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock_timeout = '8s';
+    SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; SET tcp_user_timeout = 11000;
+    SET statement_timeout = 0; SET client_min_messages = warning; SET default_transaction_isolation = 'read committed';
+    SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off";
 
 /// Polls what moves the bytes. `None` when the connection has ended.
 type Driver = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, Failure>>> + Send>;
@@ -54,32 +63,56 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 impl Connection {
     /// Connects to the first of the servers that accepts writes.
     pub fn open(address: &Address) -> Result<Connection, Error> {
-        let mut problems = Vec::new();
+        let mut connection = Connection::bare(address)?;
+        connection.script(SETTINGS)?;
+        Ok(connection)
+    }
+
+    /// Refuses a pooler that hands out a connection for each transaction. It passes no notifications on.
+    pub fn check_direct(address: &Address) -> Result<(), Error> {
+        let mut listener = Connection::bare(address)?;
+        listener.script("LISTEN hubbub_probe")?;
+        Connection::bare(address)?.script("NOTIFY hubbub_probe")?;
+        let is_heard = listener.listen(ANSWER / 2)?;
+        listener.script("UNLISTEN hubbub_probe")?;
+        let message =
+            "LISTEN does not work on this connection, as with PgBouncer in transaction mode: connect to \
+            PostgreSQL directly, or through a pool in session mode";
+        is_heard.then_some(()).ok_or_else(|| Error::new(Kind::Other, message))
+    }
+
+    /// Connects, and leaves nothing in the session.
+    fn bare(address: &Address) -> Result<Connection, Error> {
+        let (mut problems, mut kind) = (Vec::new(), Kind::Away);
         for host in address.hosts() {
             match Connection::to(address, &host) {
                 Ok(connection) => return Ok(connection),
-                Err(problem) => problems.push(format!("{host}: {problem}")),
+                Err(problem) => {
+                    problems.push(format!("{host}: {problem}"));
+                    kind = if problem.kind == Kind::Away { kind } else { problem.kind };
+                }
             }
         }
-        Err(Error::new(Kind::Away, format!("cannot use PostgreSQL ({})", problems.join("; "))))
+        Err(Error::new(kind, format!("cannot use PostgreSQL ({})", problems.join("; "))))
     }
 
-    fn to(address: &Address, host: &Host) -> Result<Connection, String> {
+    fn to(address: &Address, host: &Host) -> Result<Connection, Error> {
         let opened = async {
-            let stream = connect(host).await.map_err(|error| error.to_string())?;
+            let tls = tls::connector(address, host).map_err(|why| Error::new(Kind::Other, why))?;
+            let stream = connect(host).await.map_err(|error| Error::new(Kind::Away, error.to_string()))?;
             let mut config = address.config.clone();
             if let Host::Folder(..) = host {
                 config.ssl_mode(SslMode::Disable);
             }
             let (client, mut connection) = config
-                .connect_raw(stream.compat(), tls::connector(address, host)?)
+                .connect_raw(stream.compat(), tls)
                 .await
-                .map_err(|error| words(&error))?;
+                .map_err(|error| Error::new(explain(&error).kind, words(&error)))?;
             let driver: Driver = Box::new(move |context| connection.poll_message(context));
             Ok((client, driver))
         };
         let (client, driver) =
-            within(CONNECT, opened).unwrap_or_else(|| Err("it does not answer".to_owned()))?;
+            within(CONNECT, opened).unwrap_or_else(|| Err(Error::new(Kind::Away, "it does not answer")))?;
         let mut connection = Connection {
             client,
             driver,
@@ -88,20 +121,34 @@ impl Connection {
             is_notified: false,
             is_over: false,
         };
-        let select = "SELECT pg_is_in_recovery(), current_setting('server_encoding')";
-        let state = connection.one(select, &[]).map_err(|error| error.message)?;
-        if state.get(0) {
-            return Err("it is a replica, and accepts no writes".to_owned());
-        }
-        match state.get::<_, &str>(1) {
-            "UTF8" => Ok(connection),
-            other => Err(format!("the database has the encoding {other}: create it with ENCODING 'UTF8'")),
+        let select = "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
+        let answer = connection.run(CONNECT, |client| client.simple_query(select))?;
+        let state = answer.iter().find_map(|part| match part {
+            SimpleQueryMessage::Row(row) => row.get(0).zip(row.get(1)),
+            _ => None,
+        });
+        match state {
+            Some(("off", "UTF8")) => Ok(connection),
+            Some(("off", other)) => {
+                let message =
+                    format!("the database has the encoding {other}: create it with ENCODING 'UTF8'");
+                Err(Error::new(Kind::Other, message))
+            }
+            _ => Err(Error::new(Kind::Away, "it is a replica, or accepts no writes")),
         }
     }
 
-    /// Whether it may be used.
-    pub fn is_open(&self) -> bool {
-        !self.is_over && !self.client.is_closed()
+    /// Whether it may be used. Notices if the server has closed it while nobody used it.
+    pub fn is_open(&mut self) -> bool {
+        let Connection { driver, warning, is_notified, is_over, .. } = self;
+        while !*is_over {
+            match driver(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Some(Ok(message))) => hear(message, warning, is_notified),
+                Poll::Ready(_) => *is_over = true,
+                Poll::Pending => break,
+            }
+        }
+        !*is_over
     }
 
     /// Waits for the end of some work with the connection, which moves the bytes meanwhile.
@@ -111,6 +158,9 @@ impl Connection {
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
         let Connection { client, driver, warning, is_notified, is_over, .. } = self;
+        if *is_over {
+            return Err(Error::new(Kind::Away, "the connection to PostgreSQL was lost"));
+        }
         let mut work = pin!(work(client));
         let done = within(
             most,
@@ -208,10 +258,10 @@ impl Connection {
         self.warning.take()
     }
 
-    /// Waits until somebody says that there is something new, or the time is over.
-    pub fn listen(&mut self, most: Duration) -> Result<(), Error> {
+    /// Waits until somebody says that there is something new, or the time is over. Returns whether somebody has.
+    pub fn listen(&mut self, most: Duration) -> Result<bool, Error> {
         if std::mem::take(&mut self.is_notified) {
-            return Ok(());
+            return Ok(true);
         }
         let Connection { driver, warning, is_notified, .. } = self;
         let heard = within(
@@ -224,19 +274,19 @@ impl Connection {
                         let message = "PostgreSQL has closed the connection";
                         return Poll::Ready(Err(Error::new(Kind::Away, message)));
                     }
-                    Poll::Pending if std::mem::take(is_notified) => return Poll::Ready(Ok(())),
+                    Poll::Pending if std::mem::take(is_notified) => return Poll::Ready(Ok(true)),
                     Poll::Pending => return Poll::Pending,
                 }
             }),
         );
         self.is_over |= matches!(heard, Some(Err(_)));
-        heard.unwrap_or(Ok(()))
+        heard.unwrap_or(Ok(false))
     }
 }
 
 fn hear(message: AsyncMessage, warning: &mut Option<String>, is_notified: &mut bool) {
     match message {
-        AsyncMessage::Notice(notice) if notice.severity() == "WARNING" => {
+        AsyncMessage::Notice(notice) if notice.parsed_severity() == Some(Severity::Warning) => {
             warning.get_or_insert_with(|| notice.message().to_owned());
         }
         AsyncMessage::Notification(_) => *is_notified = true,
@@ -291,7 +341,18 @@ fn has_source<E: std::error::Error + 'static>(error: &Failure) -> bool {
 
 /// Turns an error into one for the caller.
 fn explain(error: &Failure) -> Error {
+    let severity = error.as_db_error().and_then(|told| told.parsed_severity());
+    let is_in =
+        |code: &SqlState, classes: &[&str]| classes.iter().any(|class| code.code().starts_with(class));
     let (kind, what) = match error.code() {
+        // A wrong password, or no such database: waiting does not help.
+        Some(code) if is_in(code, &["28", "3D", "42"]) => (Kind::Other, "PostgreSQL refused"),
+        _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => {
+            (Kind::Away, "PostgreSQL has ended the connection")
+        }
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            (Kind::Away, "somebody else holds a lock in PostgreSQL for too long")
+        }
         Some(&SqlState::DISK_FULL) => (Kind::Full, "the disk of PostgreSQL is full"),
         Some(code)
             if *code == SqlState::T_R_DEADLOCK_DETECTED || *code == SqlState::T_R_SERIALIZATION_FAILURE =>
@@ -302,9 +363,7 @@ fn explain(error: &Failure) -> Error {
             (Kind::Away, "PostgreSQL accepts no writes any more")
         }
         // Class 57 is an operator's intervention, such as a shutdown; 08 are connections, 53 resources.
-        Some(code) if ["57P", "08", "53"].iter().any(|class| code.code().starts_with(class)) => {
-            (Kind::Away, "PostgreSQL is not available")
-        }
+        Some(code) if is_in(code, &["57P", "08", "53"]) => (Kind::Away, "PostgreSQL is not available"),
         Some(_) => (Kind::Other, "PostgreSQL refused"),
         None if error.is_closed() || has_source::<io::Error>(error) => {
             (Kind::Away, "the connection to PostgreSQL was lost")

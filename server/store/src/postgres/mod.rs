@@ -3,13 +3,19 @@
 //! The messages of durable channels have one order. Whoever adds some holds the channel's row until they are committed, so the
 //! numbers have no holes, and a later message has a later place. Rows are locked in the order of their ids: otherwise two
 //! servers could wait for each other.
+//!
+//! Advisory locks have the class 7411. A server holds that of its number as long as it is connected. -1 is for changing the
+//! tables, -2 for deleting old messages, and -3 for publishing what comes from applications.
 
 mod address;
+mod clean;
+mod columns;
 mod connection;
 mod reader;
 mod schema;
 mod tls;
 mod transaction;
+mod watch;
 
 pub use address::Address;
 
@@ -17,18 +23,8 @@ use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction, Watch}
 use connection::Connection;
 use reader::PostgresReader;
 use std::collections::HashMap;
-use std::thread;
-use std::time::{Duration, Instant};
 use transaction::PostgresTransaction;
-
-/// How long a server that starts waits for the database, or for its own last run to be gone from it. A guess: both may
-/// have been started together.
-const STARTING: Duration = Duration::from_secs(30);
-const AGAIN: Duration = Duration::from_millis(250);
-/// For so long, keys of messages are remembered: the publisher may repeat one for two minutes.
-const ONCE_MS: i64 = 150_000;
-/// For so long, it is remembered that a channel was deleted: a server may be away for a month.
-const DELETED_MS: i64 = 30 * 86_400_000;
+use watch::PostgresWatch;
 
 /// The database as one server writes to it.
 pub struct Postgres {
@@ -36,6 +32,8 @@ pub struct Postgres {
     /// `None` after it has failed. The next transaction opens another.
     session: Option<Session>,
     server: i32,
+    /// The process of PostgreSQL that served the last session.
+    pid: i32,
     last_place: u64,
     origin: String,
 }
@@ -48,61 +46,64 @@ struct Session {
 }
 
 impl Postgres {
-    /// Opens the database for the server of this name, and creates its tables. Waits for a while if nobody answers.
-    pub fn open(address: Address, name: &str) -> Result<Postgres, Error> {
-        let until = Instant::now() + STARTING;
-        loop {
-            let opened = Connection::open(&address)
-                .and_then(|connection| Postgres::with(address.clone(), connection, name));
-            match opened {
-                Err(error) if matches!(error.kind, Kind::Away | Kind::InUse) && Instant::now() < until => {
-                    log::debug!("{error}");
-                    thread::sleep(AGAIN);
-                }
-                opened => return opened,
-            }
-        }
-    }
-
-    fn with(address: Address, mut connection: Connection, name: &str) -> Result<Postgres, Error> {
+    /// Opens the database for the server of this name, and creates its tables. A new server gets the number that it
+    /// wishes for, if that is free.
+    pub fn open(address: Address, name: &str, wish: Option<u16>) -> Result<Postgres, Error> {
+        Connection::check_direct(&address)?;
+        let mut connection = Connection::open(&address)?;
+        // A server may start while the replica is away. Its first durable commit takes this along.
+        connection.script("SET synchronous_commit = local")?;
         schema::upgrade(&mut connection)?;
-        // A number that nobody has.
         let insert = "INSERT INTO hubbub.server (number, name)
-            SELECT number, $1 FROM (SELECT (random() * 65535)::integer AS number FROM generate_series(1, 100)) AS candidate
-            WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) LIMIT 1
+            SELECT number, $1 FROM (
+                SELECT coalesce(CASE n WHEN 1 THEN $2::integer END, (random() * 65535)::integer) AS number, n
+                FROM generate_series(1, 100) AS n) AS candidate
+            WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
-        connection.execute(insert, &[&name])?;
+        connection.execute(insert, &[&name, &wish.map(i32::from)])?;
+        connection.script("RESET synchronous_commit")?;
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),
             (SELECT coalesce(max(last_place), 0) FROM hubbub.channel) FROM hubbub.server WHERE name = $1";
         let row = connection.one(select, &[&name])?;
         let (server, origin, last_place) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
-        if !claim(&mut connection, server)? {
-            let message = format!("another server called {name} uses this database: choose another --name");
+        let Some(pid) = claim(&mut connection, server)? else {
+            let message =
+                format!("a server called {name} uses this database: stop it, or choose another --name");
             return Err(Error::new(Kind::InUse, message));
-        }
+        };
         let session = Some(Session { connection, origins: HashMap::new() });
-        Ok(Postgres { address, session, server, last_place, origin })
+        Ok(Postgres { address, session, server, pid, last_place, origin })
     }
 
     /// The connection, or a new one.
     fn session(&mut self) -> Result<&mut Session, Error> {
-        let open = self.session.take().filter(|session| session.connection.is_open());
-        let session = match open {
+        self.session.take_if(|session| !session.connection.is_open());
+        let session = match self.session.take() {
             Some(session) => session,
-            None => {
-                let mut connection = Connection::open(&self.address)?;
-                // The last one may still have it for a moment.
-                claim(&mut connection, self.server)?;
-                Session { connection, origins: HashMap::new() }
-            }
+            None => Session { connection: self.reconnect()?, origins: HashMap::new() },
         };
         Ok(self.session.insert(session))
     }
+
+    /// Connects when the last session is over, so that its last transaction is either committed or not. If that waits for
+    /// the replica, it is left to wait: otherwise subscribers would get what only one machine has.
+    fn reconnect(&mut self) -> Result<Connection, Error> {
+        let mut connection = Connection::open(&self.address)?;
+        let end = "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
+            WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
+            AND wait_event_type IN ('Client', 'Lock')";
+        connection.rows(end, &[&self.pid, &self.server])?;
+        let message = "PostgreSQL has not finished the last commit, or another server of this name uses it";
+        self.pid = claim(&mut connection, self.server)?.ok_or_else(|| Error::new(Kind::Away, message))?;
+        Ok(connection)
+    }
 }
 
-/// Shows others that a server lives, as long as the connection does. Returns whether it is the only one of its name.
-fn claim(connection: &mut Connection, server: i32) -> Result<bool, Error> {
-    Ok(connection.one("SELECT pg_try_advisory_lock(7411, $1)", &[&server])?.get(0))
+/// Shows others that a server lives, as long as the connection does. Returns the connection's process, unless another
+/// one has the server's number.
+fn claim(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
+    let rows = connection.rows("SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)", &[&server])?;
+    Ok(rows.first().map(|row| row.get(0)))
 }
 
 impl Database for Postgres {
@@ -123,7 +124,7 @@ impl Database for Postgres {
     }
 
     fn watch(&self) -> Result<Option<Box<dyn Watch>>, Error> {
-        Ok(Some(Box::new(Listening { address: self.address.clone(), connection: None })))
+        Ok(Some(Box::new(PostgresWatch::new(self.address.clone()))))
     }
 
     fn begin<'a>(
@@ -141,86 +142,12 @@ impl Database for Postgres {
     }
 
     fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error> {
-        clean(&mut self.session()?.connection, now_ms, most as i64)
+        let server = self.server;
+        clean::clean(&mut self.session()?.connection, server, now_ms, most as i64)
     }
 
     fn finish(&mut self) -> Result<(), Error> {
         self.session = None;
         Ok(())
     }
-}
-
-/// Waits for `hubbub_publish`.
-struct Listening {
-    address: Address,
-    connection: Option<Connection>,
-}
-
-impl Watch for Listening {
-    fn wait(&mut self, most: Duration) -> Result<(), Error> {
-        let connection = match self.connection.as_mut().filter(|connection| connection.is_open()) {
-            Some(connection) => connection,
-            None => {
-                let mut connection = Connection::open(&self.address)?;
-                connection.script("LISTEN hubbub")?;
-                self.connection = Some(connection);
-                // Something may have come before.
-                return Ok(());
-            }
-        };
-        connection.listen(most)
-    }
-}
-
-/// Deletes what is too old or too much, unless another server is at it.
-fn clean(connection: &mut Connection, now_ms: i64, most: i64) -> Result<bool, Error> {
-    connection.script("BEGIN; SET LOCAL synchronous_commit = off")?;
-    let cleaned = clean_some(connection, now_ms, most);
-    connection.script(if cleaned.is_ok() { "COMMIT" } else { "ROLLBACK" })?;
-    cleaned
-}
-
-fn clean_some(connection: &mut Connection, now_ms: i64, most: i64) -> Result<bool, Error> {
-    if !connection.one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get::<_, bool>(0) {
-        return Ok(false);
-    }
-    let delete = "DELETE FROM hubbub.once WHERE (channel, stem, number) IN
-        (SELECT channel, stem, number FROM hubbub.once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2)";
-    let mut left = most - connection.execute(delete, &[&(now_ms - ONCE_MS), &most])? as i64;
-    // Those that have too much, in the order in which they are locked.
-    let select = "SELECT id, name IS NULL, (now_place - (keep_ms << 13))::bigint, keep_bytes, bytes, messages
-        FROM hubbub.channel, (SELECT $1::bigint << 13 AS now_place) AS clock
-        WHERE name IS NULL OR kept AND (bytes > keep_bytes OR EXISTS (SELECT FROM hubbub.message
-            WHERE message.channel = channel.id AND place < now_place - (keep_ms << 13)))
-        ORDER BY id LIMIT 1000 FOR UPDATE OF channel";
-    let channels = connection.rows(select, &[&now_ms])?;
-    for row in &channels {
-        let (id, is_gone, oldest, keep_bytes) =
-            (row.get::<_, i64>(0), row.get::<_, bool>(1), row.get::<_, Option<i64>>(2), row.get(3));
-        let (bytes, keep_bytes): (i64, Option<i64>) = (row.get(4), keep_bytes);
-        let too_many = keep_bytes.map_or(0, |keep| (bytes - keep).max(0));
-        let delete = "WITH old AS (
-                SELECT place, server, place < $2 OR (sum(bytes) OVER earlier - bytes) < $3 AS is_over FROM (
-                    SELECT place, server, bytes FROM hubbub.message WHERE channel = $1 ORDER BY place, server LIMIT $4
-                ) AS oldest WINDOW earlier AS (ORDER BY place, server)
-            ), gone AS (
-                DELETE FROM hubbub.message USING old WHERE channel = $1 AND message.place = old.place
-                AND message.server = old.server AND is_over RETURNING bytes
-            ), total AS (SELECT count(*) AS messages, coalesce(sum(bytes), 0)::bigint AS bytes FROM gone)
-            UPDATE hubbub.channel SET messages = greatest(channel.messages - total.messages, 0),
-                bytes = greatest(channel.bytes - total.bytes, 0) FROM total WHERE id = $1 RETURNING total.messages";
-        let oldest = if is_gone { i64::MAX } else { oldest.unwrap_or(0) };
-        let deleted: i64 = connection.one(delete, &[&id, &oldest, &too_many, &left.max(1)])?.get(0);
-        if is_gone && deleted < left.max(1) {
-            connection.execute("DELETE FROM hubbub.channel WHERE id = $1", &[&id])?;
-        }
-        left -= deleted;
-        if left <= 0 {
-            return Ok(true);
-        }
-    }
-    // Others do not have to know of deletions for ever.
-    let delete = "DELETE FROM hubbub.channel WHERE deleted_ms < $1 AND NOT stays AND messages = 0";
-    connection.execute(delete, &[&(now_ms - DELETED_MS)])?;
-    Ok(channels.len() == 1000)
 }

@@ -2,22 +2,26 @@
 
 use super::address::Address;
 use super::connection::Connection;
-use super::transaction::schedule;
 use crate::page::Found;
-use crate::{Channel, End, Error, Job, Keep, Kind, Page, Promise, Queue, Range, Reader, Schedule, Topic};
-use std::cell::RefCell;
+use crate::{Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Topic};
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::path::Path;
+use std::time::{Duration, Instant};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::Row;
 
 /// Messages in one page, at the most. Only a limit for the memory here: callers want fewer.
 const MAX_ROWS: usize = 50_000;
+/// After a failure to connect, reads fail at once for so long: each of those that wait would take seconds. A guess.
+const AGAIN: Duration = Duration::from_millis(100);
 
 /// A reader.
 pub struct PostgresReader {
     address: Address,
     connection: RefCell<Option<Connection>>,
+    failed: Cell<Option<Instant>>,
     server: i32,
     origin: String,
 }
@@ -32,13 +36,15 @@ macro_rules! columns {
 
 impl PostgresReader {
     pub fn new(address: Address, server: i32, origin: String) -> PostgresReader {
-        PostgresReader { address, connection: RefCell::new(None), server, origin }
+        PostgresReader { address, connection: RefCell::new(None), failed: Cell::new(None), server, origin }
     }
 
     fn rows(&self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
         let mut open = self.connection.borrow_mut();
-        if !open.as_ref().is_some_and(Connection::is_open) {
-            *open = Some(Connection::open(&self.address)?);
+        open.take_if(|connection| !connection.is_open());
+        if open.is_none() && self.failed.get().is_none_or(|at| at.elapsed() > AGAIN) {
+            *open =
+                Some(Connection::open(&self.address).inspect_err(|_| self.failed.set(Some(Instant::now())))?);
         }
         match open.as_mut() {
             Some(connection) => connection.rows(text, values),
@@ -62,6 +68,8 @@ impl PostgresReader {
             let other = (server != self.server).then_some(server as u16);
             Ok::<_, Infallible>((row.get::<_, &str>(11).into(), other))
         };
+        // The statements leave out what follows a message that fills the page alone.
+        page.has_more |= found.texts.iter().flatten().map(|text| text.len()).sum::<usize>() > limits.1;
         page.push(&found, channel, limits, name).unwrap_or_else(|never| match never {})
     }
 }
@@ -118,27 +126,26 @@ impl Reader for PostgresReader {
         }
         let ids: Vec<i64> = channels.iter().map(|row| row.get(0)).collect();
         // A part of each channel: what comes after the last of a part is for the next page.
-        let part = (4 * most / ids.len()).clamp(16, most) as i64 + 1;
+        let part = (4 * most / ids.len()).max(16).min(most) as i64 + 1;
         let select = concat!(
             "SELECT ",
             columns!(),
             " FROM (
-                SELECT message.*, sum(bytes) OVER (ORDER BY place, server) - bytes AS earlier FROM unnest($1::bigint[]) AS id
-                CROSS JOIN LATERAL (SELECT *, count(*) OVER () AS found FROM (SELECT * FROM hubbub.message
-                    WHERE channel = id AND place > $2 ORDER BY place, server LIMIT $3) AS message) AS message
+                SELECT message.*, sum(bytes) OVER (ORDER BY place, server, channel) - bytes AS earlier FROM unnest($1::bigint[]) AS id
+                CROSS JOIN LATERAL (SELECT * FROM hubbub.message
+                    WHERE channel = id AND place > $2 ORDER BY place, server LIMIT $3) AS message
             ) AS message JOIN hubbub.origin ON origin.id = message.origin
             WHERE earlier <= $4 ORDER BY place, message.server LIMIT $5"
         );
         let limits = (signed(bytes as u64), signed(most as u64 + 1));
         let rows = self.rows(select, &[&ids, &signed(after), &part, &limits.0, &limits.1])?;
         let mut page = Page::default();
-        let mut known: std::collections::HashMap<i64, (u32, i64)> = std::collections::HashMap::new();
+        let names: HashMap<i64, &str> = channels.iter().map(|row| (row.get(0), row.get(1))).collect();
+        let mut known: HashMap<i64, (u32, i64)> = HashMap::new();
         for row in &rows {
             let id: i64 = row.get(0);
-            let (channel, count) = known.entry(id).or_insert_with(|| {
-                let name = channels.iter().find(|row| row.get::<_, i64>(0) == id);
-                (page.add_channel(name.map_or("", |row| row.get(1))), 0)
-            });
+            let (channel, count) =
+                known.entry(id).or_insert_with(|| (page.add_channel(names.get(&id).unwrap_or(&"")), 0));
             *count += 1;
             if !self.push(&mut page, row, *channel, (most, bytes)) {
                 break;
@@ -148,6 +155,7 @@ impl Reader for PostgresReader {
                 break;
             }
         }
+        page.end_between_places();
         Ok(page)
     }
 
@@ -174,14 +182,9 @@ impl Reader for PostgresReader {
         Ok(page)
     }
 
-    fn ends(&self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error> {
-        let select = "SELECT name, last_seq, last_place FROM hubbub.channel
-            WHERE name IS NOT NULL AND last_seq > 0 AND last_place > $1";
-        for row in self.rows(select, &[&signed(after)])? {
-            let end = End { seq: row.get::<_, i64>(1) as u64, place: row.get::<_, i64>(2) as u64 };
-            each(row.get(0), end);
-        }
-        Ok(())
+    fn messages(&self) -> Result<u64, Error> {
+        let select = "SELECT coalesce(sum(messages), 0)::bigint FROM hubbub.channel WHERE name IS NOT NULL";
+        Ok(self.rows(select, &[])?.first().map_or(0, |row| row.get::<_, i64>(0) as u64))
     }
 
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
@@ -268,18 +271,19 @@ impl Reader for PostgresReader {
         let message = "the hub keeps its data in PostgreSQL: copy that with pg_dump";
         Err(Error::new(Kind::Other, message))
     }
+}
 
-    fn promise(&self) -> Result<Promise, Error> {
-        let select = "SELECT current_setting('synchronous_standby_names') <> '',
-            current_setting('synchronous_commit') IN ('on', 'remote_apply'),
-            (SELECT count(*) > 0 FROM pg_stat_replication)";
-        let rows = self.rows(select, &[])?;
-        let [is_awaited, is_flushed, has_replica] =
-            [0, 1, 2].map(|column| rows.first().is_some_and(|row| row.get(column)));
-        Ok(match (is_awaited && is_flushed, has_replica) {
-            (true, _) => Promise::TwoMachines,
-            (false, true) => Promise::TwoMachinesSoon,
-            (false, false) => Promise::OneMachine,
-        })
+/// A row with the columns of a schedule.
+fn schedule(row: &Row) -> Schedule<'_> {
+    let payload = row.get(8);
+    Schedule {
+        id: row.get::<_, i64>(0) as u64,
+        due_ms: row.get(1),
+        created_ms: row.get(2),
+        channel: row.get(3),
+        from: row.get(4),
+        headers: row.get(5),
+        reply: row.get(6),
+        payload: if row.get(7) { Payload::Json(payload) } else { Payload::Text(payload) },
     }
 }

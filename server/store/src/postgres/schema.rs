@@ -10,12 +10,12 @@ const STEPS: &[&str] = &[VERSION_1];
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
 /// The same model as in SQLite, but for what belongs to one server.
-/// - `hub` has one row. `origin` is that of the messages that the servers number together.
-/// - `server`: `seen` says when it last looked for news.
+/// - `hub` has one row. `origin` is that of the messages that the servers number together. Its id is 1.
+/// - `server`: `seen` says when it last deleted old messages, which it does every few seconds.
 /// - `channel`: `last_seq` is the number of the last message of a durable channel. `name` is null when it was deleted and its
 ///   messages are still to be removed.
 /// - `counted`: how many messages each server has accepted, and the last number that it gave to one of a recent channel.
-/// - `schedule`: those without a server are from `hubbub_publish`.
+/// - `incoming`: what applications have published, until a server moves it to `message`.
 const VERSION_1: &str = r#"
 CREATE TABLE hubbub.hub (
     version integer NOT NULL,
@@ -60,6 +60,7 @@ CREATE TABLE hubbub.origin (
     id integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     name text NOT NULL UNIQUE
 );
+INSERT INTO hubbub.origin (name) SELECT origin FROM hubbub.hub;
 
 CREATE TABLE hubbub.message (
     channel bigint NOT NULL,
@@ -91,7 +92,7 @@ CREATE TABLE hubbub.once (
 CREATE INDEX once_at ON hubbub.once (at_ms);
 
 CREATE TABLE hubbub.schedule (
-    server integer,
+    server integer NOT NULL,
     id bigint NOT NULL,
     due_ms bigint NOT NULL,
     created_ms bigint NOT NULL,
@@ -101,7 +102,7 @@ CREATE TABLE hubbub.schedule (
     reply text,
     is_json boolean NOT NULL,
     payload text NOT NULL,
-    UNIQUE (server, id)
+    PRIMARY KEY (server, id)
 );
 
 CREATE TABLE hubbub.queue (
@@ -140,7 +141,7 @@ $$;
 -- For people: SELECT * FROM hubbub.history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
 CREATE VIEW hubbub.history AS
 SELECT hubbub.id(message.place, message.server) AS id, to_timestamp(at_ms / 1000.0) AS time, channel.name AS channel, sender,
-    CASE WHEN is_json AND left(payload, 1) = '"' AND payload NOT LIKE '%\\u0000%' THEN payload::jsonb #>> '{}' ELSE payload END
+    CASE WHEN is_json AND left(payload, 1) = '"' AND payload !~* '\\u(0000|d[89a-f])' THEN payload::jsonb #>> '{}' ELSE payload END
         AS message,
     headers, reply, seq, origin.name AS origin, place
 FROM hubbub.channel
@@ -148,47 +149,74 @@ JOIN hubbub.message ON message.channel = channel.id
 JOIN hubbub.origin ON origin.id = message.origin
 WHERE channel.name IS NOT NULL;
 
-CREATE SEQUENCE hubbub.published;
+CREATE TABLE hubbub.incoming (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    channel text NOT NULL,
+    sender text NOT NULL,
+    headers text,
+    reply text,
+    is_json boolean NOT NULL,
+    payload text NOT NULL
+);
 
--- Publishes a message when the application's transaction commits, and not at all if it does not.
-CREATE FUNCTION public.hubbub_publish(
-    channel text, message text, headers jsonb DEFAULT NULL, sender text DEFAULT session_user
-) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog AS $$
-DECLARE
-    now_ms bigint := extract(epoch FROM clock_timestamp()) * 1000;
+-- Refuses all that a server would: after the commit, there is nobody to tell.
+CREATE FUNCTION hubbub.publish(channel text, message text, is_json boolean, headers jsonb, sender text)
+RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    IF channel !~ '^[A-Za-z0-9_+=@:/~-]+(\.[A-Za-z0-9_+=@:/~-]+)*$' OR octet_length(channel) > 255 THEN
-        RAISE EXCEPTION 'hubbub_publish: % is no name of a channel', quote_literal(channel)
-            USING HINT = 'Names are like alerts.disk: words of letters and digits, with dots in between.';
+    IF channel IS NULL OR channel !~ '^[A-Za-z0-9_+=@:/~-]+([.][A-Za-z0-9_+=@:/~-]+){0,15}$' OR length(channel) > 200 THEN
+        RAISE EXCEPTION 'hubbub_publish: % is not the name of a channel', quote_nullable(channel)
+            USING HINT = 'Names are like alerts.disk: up to 16 words with dots in between, and up to 200 characters.';
     END IF;
     IF message IS NULL THEN
-        RAISE EXCEPTION 'hubbub_publish: the message is null' USING HINT = 'Use coalesce(…, '''').';
+        RAISE EXCEPTION 'hubbub_publish: the message is null' USING HINT = 'Give it a text, which may be empty.';
     END IF;
-    IF jsonb_typeof(headers) <> 'object'
-        OR EXISTS (SELECT FROM jsonb_each(headers) WHERE jsonb_typeof(value) <> 'string') THEN
-        RAISE EXCEPTION 'hubbub_publish: headers must be an object of strings'
+    IF (CASE WHEN jsonb_typeof(headers) <> 'object' THEN true
+        ELSE (SELECT count(*) > 64 OR bool_or(jsonb_typeof(value) <> 'string') FROM jsonb_each(headers)) END) THEN
+        RAISE EXCEPTION 'hubbub_publish: headers must be an object of at most 64 strings'
             USING HINT = 'Such as jsonb_build_object(''title'', ''db1'').';
     END IF;
-    INSERT INTO hubbub.schedule (server, id, due_ms, created_ms, channel, sender, headers, is_json, payload)
-    VALUES (NULL, nextval('hubbub.published'), now_ms, now_ms, channel,
-        left(ltrim(regexp_replace(sender, '[^A-Za-z0-9_.-]', '_', 'g'), '.-'), 32), headers::text, false, message);
+    IF octet_length(CASE WHEN is_json THEN message ELSE to_json(message)::text END)
+        + coalesce(octet_length(headers::text), 0) > 1000000 THEN
+        RAISE EXCEPTION 'hubbub_publish: a message and its headers may have at most 1000000 bytes as JSON';
+    END IF;
+    sender := coalesce(sender, left(regexp_replace(session_user, '^[.-]|[^A-Za-z0-9_.-]', '_', 'g'), 32));
+    IF sender !~ '^[A-Za-z0-9_][A-Za-z0-9_.-]{0,31}$' THEN
+        RAISE EXCEPTION 'hubbub_publish: a sender is 1 to 32 of A-Z a-z 0-9 _ - . and not %', quote_literal(sender);
+    END IF;
+    INSERT INTO hubbub.incoming (channel, sender, headers, is_json, payload)
+    VALUES (channel, sender, headers::text, is_json, message);
     -- Once a transaction: it is the same each time.
     PERFORM pg_notify('hubbub', '');
 END
 $$;
+
+-- Publishes a message when the application's transaction commits, and not at all if it does not.
+CREATE FUNCTION public.hubbub_publish(channel text, message text, headers jsonb DEFAULT NULL, sender text DEFAULT NULL)
+RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$ SELECT hubbub.publish(channel, message, false, headers, sender) $$;
+CREATE FUNCTION public.hubbub_publish(channel text, message jsonb, headers jsonb DEFAULT NULL, sender text DEFAULT NULL)
+RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$ SELECT hubbub.publish(channel, message::text, true, headers, sender) $$;
+
+-- Whoever may call them writes to every channel, under any name.
+REVOKE ALL ON FUNCTION hubbub.publish, public.hubbub_publish(text, text, jsonb, text),
+    public.hubbub_publish(text, jsonb, jsonb, text) FROM PUBLIC;
 "#;
 
 /// Creates the tables, or brings them to the last version.
 pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
     connection.script("BEGIN")?;
-    let upgraded = steps(connection);
-    connection.script(if upgraded.is_ok() { "COMMIT" } else { "ROLLBACK" })?;
-    upgraded
+    // After an error, the caller drops the connection.
+    steps(connection)?;
+    connection.script("COMMIT")
 }
 
 fn steps(connection: &mut Connection) -> Result<(), Error> {
     connection.script(LOCK)?;
-    let exists: bool = connection.one("SELECT to_regclass('hubbub.hub') IS NOT NULL", &[])?.get(0);
+    let exists: bool = connection
+        .one("SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'", &[])?
+        .get(0);
     let version = match exists {
         false => {
             connection.script("CREATE SCHEMA IF NOT EXISTS hubbub")?;

@@ -1,18 +1,13 @@
 //! One transaction in PostgreSQL. Beginning it locks the channels and reads what is needed of them. Until the commit, everything
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
+use super::columns::{Counts, Descriptions, DoneJobs, Jobs, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
 use crate::{Adds, Channel, Durability, Error, Kind, Payload, Queue, Record, Schedule, Taken, Transaction};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use tokio_postgres::Row;
-
-/// Schedules that are taken over at a time. A guess at some milliseconds.
-const MAX_ADOPTED: i64 = 1_000;
-/// How long a server may be silent before others publish what was scheduled there, in seconds. A guess: longer than
-/// PostgreSQL takes to come back.
-const GONE: f64 = 60.0;
 
 /// A transaction. It is rolled back if it is dropped.
 pub struct PostgresTransaction<'a> {
@@ -22,8 +17,8 @@ pub struct PostgresTransaction<'a> {
     origins: &'a mut HashMap<Box<str>, i32>,
     channels: HashMap<Box<str>, Known>,
     taken: HashMap<(Box<str>, Box<str>), Vec<Taken>>,
-    messages: Messages,
-    /// What is sent before the commit, in order.
+    new: Collected,
+    /// What is sent after that, in order.
     later: Vec<(&'static str, Values)>,
     is_over: bool,
 }
@@ -36,67 +31,21 @@ struct Known {
     last_place: i64,
     messages: i64,
     bytes: i64,
-    /// How many it has accepted at least, and the last number that it gave to one of a recent channel.
-    published: i64,
-    counted_seq: i64,
-    is_changed: bool,
+    is_kept: bool,
 }
 
-/// The columns of new messages.
+/// Rows that are not sent yet.
 #[derive(Default)]
-struct Messages {
-    channel: Vec<i64>,
-    place: Vec<i64>,
-    server: Vec<i32>,
-    seq: Vec<i64>,
-    origin: Vec<i32>,
-    at_ms: Vec<i64>,
-    bytes: Vec<i32>,
-    is_json: Vec<bool>,
-    sender: Vec<String>,
-    headers: Vec<Option<String>>,
-    reply: Vec<Option<String>>,
-    payload: Vec<String>,
+struct Collected {
+    messages: Messages,
+    keys: Keys,
+    counts: Counts,
+    descriptions: Descriptions,
+    jobs: Jobs,
+    done_jobs: DoneJobs,
 }
 
-impl Messages {
-    fn values(self) -> Values {
-        let Messages { channel, place, server, seq, origin, at_ms, bytes, is_json, .. } = self;
-        let Messages { sender, headers, reply, payload, .. } = self;
-        vec![
-            Box::new(channel),
-            Box::new(place),
-            Box::new(server),
-            Box::new(seq),
-            Box::new(origin),
-            Box::new(at_ms),
-            Box::new(bytes),
-            Box::new(is_json),
-            Box::new(sender),
-            Box::new(headers),
-            Box::new(reply),
-            Box::new(payload),
-        ]
-    }
-}
-
-/// A message that is there already was saved before its answer was lost.
-const INSERT: &str = "INSERT INTO hubbub.message
-        (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload)
-    SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[], $7::integer[],
-        $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[])
-    ON CONFLICT DO NOTHING";
-const UPDATE: &str = "UPDATE hubbub.channel
-    SET last_seq = new.last_seq, last_place = new.last_place, messages = new.messages, bytes = new.bytes
-    FROM unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[], $5::bigint[])
-        AS new (id, last_seq, last_place, messages, bytes)
-    WHERE channel.id = new.id";
-const COUNT: &str = "INSERT INTO hubbub.counted AS old (server, channel, last_seq, published)
-    SELECT $1, channel, last_seq, published
-    FROM unnest($2::bigint[], $3::bigint[], $4::bigint[]) AS new (channel, last_seq, published)
-    ON CONFLICT (channel, server) DO UPDATE SET last_seq = greatest(old.last_seq, excluded.last_seq),
-        published = greatest(old.published, excluded.published)";
-/// Deletes the oldest messages of recent channels that have too many.
+/// Deletes the oldest messages of a recent channel that has too many.
 const TRIM: &str = "WITH old AS (
         SELECT channel, place, server FROM (
             SELECT channel, place, server, row_number() OVER newest AS count, sum(bytes) OVER newest AS total
@@ -109,16 +58,16 @@ const TRIM: &str = "WITH old AS (
     UPDATE hubbub.channel SET messages = messages - gone.count, bytes = bytes - gone.total
     FROM (SELECT count(*) AS count, coalesce(sum(bytes), 0)::bigint AS total FROM gone) AS gone WHERE id = $1";
 
+/// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
 const LOCK: &str =
-    "SELECT name, id, last_seq, last_place, messages, bytes FROM hubbub.channel WHERE name = ANY($1)
+    "SELECT name, id, last_seq, last_place, messages, bytes, kept FROM hubbub.channel WHERE name = ANY($1)
     ORDER BY id FOR UPDATE";
-/// Of each key, the rows that may have it: they do not overlap, so only the first can begin before it.
-const TAKEN: &str = "SELECT wanted.channel, wanted.stem, once.number, count, seq, place, server
-    FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[]) AS wanted (channel, stem, first, last)
-    JOIN hubbub.channel ON channel.name = wanted.channel
-    CROSS JOIN LATERAL (SELECT * FROM hubbub.once WHERE once.channel = channel.id AND once.stem = wanted.stem
-        AND number < last ORDER BY number DESC LIMIT last - first + 1) AS once
-    WHERE number + count > first";
+const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
+    SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
+const SOON: &str = "SET LOCAL synchronous_commit = off";
+/// A setting that the operator has made stronger stays.
+const ON_DISK: &str = "SELECT set_config('synchronous_commit', 'on', true)
+    WHERE current_setting('synchronous_commit') <> 'remote_apply'";
 
 impl<'a> PostgresTransaction<'a> {
     pub fn begin(
@@ -127,59 +76,55 @@ impl<'a> PostgresTransaction<'a> {
         durability: Durability,
         adds: &[Adds],
     ) -> Result<PostgresTransaction<'a>, Error> {
-        // What came late is no matter of this one.
-        connection.warning();
-        let commit = if durability == Durability::Disk { "on" } else { "off" };
-        let mut names: Vec<String> = adds.iter().map(|one| one.channel.clone()).collect();
-        names.sort_unstable();
-        names.dedup();
-        let keys: Vec<_> =
-            adds.iter().flat_map(|one| one.keys.iter().map(|key| (&one.channel, key))).collect();
         let mut this = PostgresTransaction {
             connection,
             server,
             origins,
             channels: HashMap::new(),
             taken: HashMap::new(),
-            messages: Messages::default(),
+            new: Collected::default(),
             later: Vec::new(),
             is_over: false,
         };
-        let mut first: Vec<(&'static str, Values)> = vec![
-            ("BEGIN", Vec::new()),
-            // A setting that the operator has made stronger stays.
-            (
-                "SELECT set_config('synchronous_commit', $1, true)
-              WHERE $1 = 'off' OR current_setting('synchronous_commit') IN ('off', 'local')",
-                vec![Box::new(commit)],
-            ),
-        ];
-        if !names.is_empty() {
-            first.push((LOCK, vec![Box::new(names.clone())]));
+        let mut missing = this.lock(durability, adds)?;
+        while !missing.is_empty() {
+            // In a transaction of its own, or the new rows would be locked out of order.
+            let plain = |text| (text, Values::new());
+            let create = (CREATE, vec![Box::new(missing) as _]);
+            this.connection.together(&[
+                plain("ROLLBACK"),
+                plain("BEGIN"),
+                plain(SOON),
+                create,
+                plain("COMMIT"),
+            ])?;
+            missing = this.lock(durability, adds)?;
         }
-        if !keys.is_empty() {
-            first.push((
-                TAKEN,
-                vec![
-                    Box::new(keys.iter().map(|(channel, _)| (*channel).clone()).collect::<Vec<String>>()),
-                    Box::new(keys.iter().map(|(_, (stem, _))| stem.clone()).collect::<Vec<String>>()),
-                    Box::new(keys.iter().map(|(_, (_, numbers))| numbers.start as i64).collect::<Vec<i64>>()),
-                    Box::new(keys.iter().map(|(_, (_, numbers))| numbers.end as i64).collect::<Vec<i64>>()),
-                ],
-            ));
-        }
-        let mut found = this.connection.together(&first)?.into_iter().skip(2);
-        if !names.is_empty() {
-            let rows = found.next().unwrap_or_default();
-            this.know(&rows);
-            names.retain(|name| !this.channels.contains_key(name.as_str()));
-            if !names.is_empty() {
-                this.create(&names)?;
+        // Only the warnings of the commit count.
+        this.connection.warning();
+        Ok(this)
+    }
+
+    /// Begins, locks the channels, and reads which keys were taken. Returns the channels that have no row.
+    fn lock(&mut self, durability: Durability, adds: &[Adds]) -> Result<Vec<String>, Error> {
+        let names: BTreeSet<&String> = adds.iter().map(|one| &one.channel).collect();
+        let mut names: Vec<String> = names.into_iter().cloned().collect();
+        let mut wanted = Wanted::default();
+        for Adds { channel, keys } in adds {
+            for (stem, numbers) in keys {
+                wanted.push(channel.clone(), stem.clone(), numbers.start as i64, numbers.end as i64);
             }
         }
-        for (channel, (stem, _)) in &keys {
-            this.taken.entry((channel.as_str().into(), stem.as_str().into())).or_default();
-        }
+        let mut first: Vec<(&'static str, Values)> = vec![
+            ("BEGIN", Vec::new()),
+            (if durability == Durability::Disk { ON_DISK } else { SOON }, Vec::new()),
+            (LOCK, vec![Box::new(names.clone())]),
+        ];
+        first.extend(wanted.take());
+        let mut found = self.connection.together(&first)?.into_iter().skip(2);
+        self.channels.clear();
+        self.taken.clear();
+        self.know(&found.next().unwrap_or_default());
         for row in found.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;
             let taken = Taken {
@@ -189,12 +134,13 @@ impl<'a> PostgresTransaction<'a> {
                 place: number(5),
                 server: Some(row.get::<_, i32>(6) as u16),
             };
-            this.taken
+            self.taken
                 .entry((row.get::<_, &str>(0).into(), row.get::<_, &str>(1).into()))
                 .or_default()
                 .push(taken);
         }
-        Ok(this)
+        names.retain(|name| !self.channels.contains_key(name.as_str()));
+        Ok(names)
     }
 
     fn know(&mut self, rows: &[Row]) {
@@ -205,33 +151,20 @@ impl<'a> PostgresTransaction<'a> {
                 last_place: row.get(3),
                 messages: row.get(4),
                 bytes: row.get(5),
-                ..Known::default()
+                is_kept: row.get(6),
             };
             self.channels.insert(row.get::<_, &str>(0).into(), known);
         }
     }
 
-    /// Adds rows for channels that are new, and locks them.
-    fn create(&mut self, names: &[String]) -> Result<(), Error> {
-        let insert = "INSERT INTO hubbub.channel (name, created_ms)
-            SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
-        let found = self
-            .connection
-            .together(&[(insert, vec![Box::new(names.to_vec())]), (LOCK, vec![Box::new(names.to_vec())])])?;
-        found.iter().for_each(|rows| self.know(rows));
-        Ok(())
-    }
-
     /// A channel's row. It is locked now if that was not said at the beginning.
     fn channel(&mut self, name: &str) -> Result<&mut Known, Error> {
         if !self.channels.contains_key(name) {
-            let rows = self.connection.rows(LOCK, &[&vec![name.to_owned()]])?;
-            self.know(&rows);
+            let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
+            let found = self.connection.together(&[(CREATE, names()), (LOCK, names())])?;
+            found.iter().for_each(|rows| self.know(rows));
         }
-        if !self.channels.contains_key(name) {
-            self.create(&[name.to_owned()])?;
-        }
-        self.channels.get_mut(name).ok_or_else(|| Error::new(Kind::Other, format!("{name} was just deleted")))
+        self.channels.get_mut(name).ok_or_else(|| Error::new(Kind::InUse, format!("{name} was just deleted")))
     }
 
     fn origin(&mut self, name: &str) -> Result<i32, Error> {
@@ -251,83 +184,37 @@ impl<'a> PostgresTransaction<'a> {
         Ok(id)
     }
 
-    /// Sends what has been collected, and then some more.
-    fn send(&mut self, more: Vec<(&'static str, Values)>) -> Result<Vec<Vec<Row>>, Error> {
-        let mut all: Vec<(&'static str, Values)> = Vec::new();
-        let new = std::mem::take(&mut self.messages);
-        if !new.channel.is_empty() {
-            all.push((INSERT, new.values()));
-        }
-        let changed = || self.channels.values().filter(|known| known.is_changed);
-        if changed().next().is_some() {
-            let column = |value: fn(&Known) -> i64| Box::new(changed().map(value).collect::<Vec<i64>>());
-            all.push((
-                UPDATE,
-                vec![
-                    column(|known| known.id),
-                    column(|known| known.last_seq),
-                    column(|known| known.last_place),
-                    column(|known| known.messages),
-                    column(|known| known.bytes),
-                ],
-            ));
-            all.push((
-                COUNT,
-                vec![
-                    Box::new(self.server),
-                    column(|known| known.id),
-                    column(|known| known.counted_seq),
-                    column(|known| known.published),
-                ],
-            ));
-        }
-        self.channels.values_mut().for_each(|known| known.is_changed = false);
-        all.append(&mut self.later);
-        let skipped = all.len();
-        all.extend(more);
-        Ok(self.connection.together(&all)?.split_off(skipped))
-    }
-
     /// Does something now, after all that was collected.
     fn now(&mut self, text: &'static str, values: Values) -> Result<Vec<Row>, Error> {
-        Ok(self.send(vec![(text, values)])?.pop().unwrap_or_default())
-    }
-
-    fn add(&mut self, channel: &str, seq: Option<u64>, record: &Record<'_>) -> Result<u64, Error> {
-        let (origin, server) = (self.origin(record.origin)?, record.server.map_or(self.server, i32::from));
-        let (is_json, payload) = columns(record.payload);
-        let bytes = record.bytes() as i64;
-        let known = self.channel(channel)?;
-        let seq = seq.map_or(known.last_seq + 1, |seq| seq as i64);
-        known.last_place = known.last_place.max(record.place as i64);
-        known.messages += 1;
-        known.bytes += bytes;
-        known.is_changed = true;
-        let id = known.id;
-        let new = &mut self.messages;
-        new.channel.push(id);
-        new.place.push(record.place as i64);
-        new.server.push(server);
-        new.seq.push(seq);
-        new.origin.push(origin);
-        new.at_ms.push(record.at_ms);
-        new.bytes.push(i32::try_from(bytes).unwrap_or(i32::MAX));
-        new.is_json.push(is_json);
-        new.sender.push(record.from.to_owned());
-        new.headers.push(record.headers.map(str::to_owned));
-        new.reply.push(record.reply.map(str::to_owned));
-        new.payload.push(payload);
-        Ok(seq as u64)
+        let Collected { messages, keys, counts, descriptions, jobs, done_jobs } = &mut self.new;
+        let new =
+            [messages.take(), keys.take(), counts.take(), descriptions.take(), jobs.take(), done_jobs.take()];
+        let all: Vec<_> =
+            new.into_iter().flatten().chain(self.later.drain(..)).chain([(text, values)]).collect();
+        Ok(self.connection.together(&all)?.pop().unwrap_or_default())
     }
 }
 
 impl Transaction for PostgresTransaction<'_> {
-    /// The number is the next one of all servers.
-    fn append(&mut self, channel: &str, _floor: u64, record: &Record<'_>) -> Result<u64, Error> {
-        let seq = self.add(channel, None, record)?;
+    /// The number is the next one of all servers. `floor` is beyond it if a failover has lost messages that were delivered.
+    fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
         let known = self.channel(channel)?;
-        known.last_seq = seq as i64;
-        Ok(seq)
+        known.last_seq = known.last_seq.max(floor as i64) + 1;
+        let seq = known.last_seq as u64;
+        self.save(channel, &Record { seq, ..*record }).map(|()| seq)
+    }
+
+    fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
+        let id = self.channel(channel)?.id;
+        let update = "UPDATE hubbub.channel SET last_seq = $2 WHERE id = $1 AND last_seq = 0";
+        self.later.push((update, vec![Box::new(id), Box::new(seq as i64)]));
+        Ok(())
+    }
+
+    fn has_own(&mut self, channel: &str, place: u64) -> Result<bool, Error> {
+        let id = self.channel(channel)?.id;
+        let select = "SELECT 1 FROM hubbub.message WHERE channel = $1 AND place = $2 AND server = $3";
+        Ok(!self.connection.rows(select, &[&id, &(place as i64), &self.server])?.is_empty())
     }
 
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
@@ -335,7 +222,19 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
-        self.add(channel, Some(record.seq), record).map(drop)
+        let (origin, server) = (self.origin(record.origin)?, record.server.map_or(self.server, i32::from));
+        let (is_json, payload) = columns(record.payload);
+        let (place, bytes) = (record.place as i64, i32::try_from(record.bytes()).unwrap_or(i32::MAX));
+        let known = self.channel(channel)?;
+        known.last_place = known.last_place.max(place);
+        known.messages += 1;
+        known.bytes += i64::from(bytes);
+        let (id, seq, at_ms, from) = (known.id, record.seq as i64, record.at_ms, record.from.to_owned());
+        let (headers, reply) = (record.headers.map(str::to_owned), record.reply.map(str::to_owned));
+        self.new
+            .messages
+            .push(id, place, server, seq, origin, at_ms, bytes, is_json, from, headers, reply, payload);
+        Ok(())
     }
 
     fn import(
@@ -347,7 +246,7 @@ impl Transaction for PostgresTransaction<'_> {
         let (server, mut record) = (record.server.map_or(self.server, i32::from), *record);
         let known = self.channel(channel)?.clone();
         if record.place as i64 > known.last_place {
-            return self.add(channel, Some(record.seq), &record).map(|_| true);
+            return self.save(channel, &record).map(|()| true);
         }
         let is_full = |(messages, bytes): (u64, u64)| {
             known.messages as u64 >= messages || known.bytes as u64 + record.bytes() > bytes
@@ -370,7 +269,7 @@ impl Transaction for PostgresTransaction<'_> {
             match self.now(select, values)?.first().map(|row| row.get(0)) {
                 Some(true) => return Ok(false),
                 Some(false) => record.place += 1,
-                None => return self.add(channel, Some(record.seq), &record).map(|_| true),
+                None => return self.save(channel, &record).map(|()| true),
             }
         }
     }
@@ -378,7 +277,8 @@ impl Transaction for PostgresTransaction<'_> {
     fn trim(&mut self, channel: &str, messages: u64, bytes: u64) -> Result<(), Error> {
         let (messages, bytes) = (messages as i64, bytes as i64);
         let known = self.channel(channel)?;
-        if known.messages > messages + messages / 4 || known.bytes > bytes + bytes / 4 {
+        // This server may not have heard yet that the channel is kept.
+        if !known.is_kept && (known.messages > messages + messages / 4 || known.bytes > bytes + bytes / 4) {
             let id = known.id;
             self.later.push((TRIM, vec![Box::new(id), Box::new(messages), Box::new(bytes)]));
         }
@@ -386,10 +286,8 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn count(&mut self, channel: &str, last_seq: u64, published: u64, _: i64) -> Result<(), Error> {
-        let known = self.channel(channel)?;
-        known.counted_seq = known.counted_seq.max(last_seq as i64);
-        known.published = known.published.max(published as i64);
-        known.is_changed = true;
+        let id = self.channel(channel)?.id;
+        self.new.counts.push(id, self.server, last_seq as i64, published as i64);
         Ok(())
     }
 
@@ -397,26 +295,20 @@ impl Transaction for PostgresTransaction<'_> {
         let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms } = *channel;
         self.count(name, last_seq, published, created_ms)?;
         let id = self.channel(name)?.id;
-        // Servers hear of changes at different times. The latest counts.
-        let update = "UPDATE hubbub.channel SET created_ms = least(created_ms, $2), stays = $3, topic = $4, topic_by = $5,
-            topic_at_ms = $6, kept = $7, keep_ms = $8, keep_bytes = $9, deleted_ms = $10
-            WHERE id = $1 AND coalesce(topic_at_ms, 0) <= coalesce($6::bigint, 0)";
         let limit = |limit: Option<u64>| limit.map(|limit| limit.min(i64::MAX as u64 >> 14) as i64);
-        self.later.push((
-            update,
-            vec![
-                Box::new(id),
-                Box::new(created_ms),
-                Box::new(stays),
-                Box::new(topic.map(|topic| topic.text.to_owned())),
-                Box::new(topic.map(|topic| topic.by.to_owned())),
-                Box::new(topic.map(|topic| topic.at_ms)),
-                Box::new(keep.is_some()),
-                Box::new(limit(keep.and_then(|keep| keep.ms))),
-                Box::new(limit(keep.and_then(|keep| keep.bytes))),
-                Box::new(deleted_ms),
-            ],
-        ));
+        self.new.descriptions.push(
+            id,
+            created_ms,
+            stays,
+            // PostgreSQL would refuse it, and all that is saved with it.
+            topic.map(|topic| topic.text.replace('\0', "\u{fffd}")),
+            topic.map(|topic| topic.by.to_owned()),
+            topic.map(|topic| topic.at_ms),
+            keep.is_some(),
+            limit(keep.and_then(|keep| keep.ms)),
+            limit(keep.and_then(|keep| keep.bytes)),
+            deleted_ms,
+        );
         Ok(())
     }
 
@@ -440,8 +332,13 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    /// Others may use it.
-    fn forget_channel(&mut self, _: &str) -> Result<(), Error> {
+    /// Unless others use it.
+    fn forget_channel(&mut self, name: &str) -> Result<(), Error> {
+        let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
+            UPDATE hubbub.channel SET name = NULL WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0
+            AND deleted_ms IS NULL AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
+        let id = self.channel(name)?.id;
+        self.later.push((update, vec![Box::new(id), Box::new(self.server)]));
         Ok(())
     }
 
@@ -468,13 +365,9 @@ impl Transaction for PostgresTransaction<'_> {
     fn note_taken(&mut self, channel: &str, stem: &str, taken: &Taken, now_ms: i64) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let server = taken.server.map_or(self.server, i32::from);
-        let insert = "INSERT INTO hubbub.once VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT (channel, stem, number)
-            DO UPDATE SET count = $4, seq = $5, place = $6, server = $7, at_ms = $8";
-        let Taken { number, count, seq, place, .. } = *taken;
-        let mut values: Values = vec![Box::new(id), Box::new(stem.to_owned())];
-        values.extend([number, count, seq, place].map(|number| Box::new(number as i64) as _));
-        values.extend::<Values>(vec![Box::new(server), Box::new(now_ms)]);
-        self.later.push((insert, values));
+        let [number, count, seq, place] =
+            [taken.number, taken.count, taken.seq, taken.place].map(|n| n as i64);
+        self.new.keys.push(id, stem.to_owned(), number, count, seq, place, server, now_ms);
         self.taken.entry((channel.into(), stem.into())).or_default().push(*taken);
         Ok(())
     }
@@ -510,7 +403,7 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error> {
         let insert = "INSERT INTO hubbub.access AS old VALUES ($1, $2, $3) ON CONFLICT (key)
-            DO UPDATE SET at_ms = $2, entry = $3 WHERE old.at_ms < $2";
+            DO UPDATE SET at_ms = $2, entry = $3 WHERE old.at_ms <= $2";
         let values: Values =
             vec![Box::new(key.to_owned()), Box::new(at_ms), Box::new(entry.map(str::to_owned))];
         self.later.push((insert, values));
@@ -535,21 +428,12 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn set_job(&mut self, queue: i64, place: u64, attempt: u32, message: &str) -> Result<(), Error> {
-        let insert = "INSERT INTO hubbub.job VALUES ($1, $2, $3, $4) ON CONFLICT (queue, place)
-            DO UPDATE SET attempt = $3, message = $4";
-        let values: Values = vec![
-            Box::new(queue),
-            Box::new(place as i64),
-            Box::new(attempt as i32),
-            Box::new(message.to_owned()),
-        ];
-        self.later.push((insert, values));
+        self.new.jobs.push(queue, place as i64, attempt as i32, message.to_owned());
         Ok(())
     }
 
     fn remove_job(&mut self, queue: i64, place: u64) -> Result<(), Error> {
-        let delete = "DELETE FROM hubbub.job WHERE queue = $1 AND place = $2";
-        self.later.push((delete, vec![Box::new(queue), Box::new(place as i64)]));
+        self.new.done_jobs.push(queue, place as i64);
         Ok(())
     }
 
@@ -561,32 +445,29 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn adopt_schedules(
+    fn take_incoming(
         &mut self,
-        new_id: &mut dyn FnMut() -> u64,
-        each: &mut dyn FnMut(Schedule<'_>),
+        channels: &[&str],
+        most: usize,
+        bytes: usize,
+        each: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
-        let update =
-            "UPDATE hubbub.server SET seen = now() WHERE number = $1 AND seen < now() - interval '5 seconds'";
-        self.later.push((update, vec![Box::new(self.server)]));
-        let take = "DELETE FROM hubbub.schedule WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM hubbub.schedule WHERE server IS NULL OR server IN (
-                    SELECT number FROM hubbub.server WHERE number <> $1 AND seen < now() - make_interval(secs => $2))
-                ORDER BY due_ms, id LIMIT $3 FOR UPDATE SKIP LOCKED))
-            RETURNING id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload";
-        let values: Values = vec![Box::new(self.server), Box::new(GONE), Box::new(MAX_ADOPTED)];
-        let mut rows = self.now(take, values)?;
-        rows.sort_by_key(|row| (row.get::<_, i64>(1), row.get::<_, i64>(0)));
-        for row in &rows {
-            let schedule = Schedule { id: new_id(), ..schedule(row) };
-            self.add_schedule(&schedule)?;
-            each(schedule);
+        let take = "WITH first AS (
+                SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
+                    SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes FROM hubbub.incoming
+                    WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
+            ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
+            SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
+        for row in self.connection.rows(take, &[&channels, &(most as i64), &(bytes as i64)])? {
+            let payload = if row.get(4) { Payload::Json(row.get(5)) } else { Payload::Text(row.get(5)) };
+            let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
+            each(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
         }
         Ok(())
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
-        let committed = self.send(vec![("COMMIT", Vec::new())]);
+        let committed = self.now("COMMIT", Vec::new());
         let unsure = |why: &str| {
             let message = format!("PostgreSQL has not said whether it has kept the last messages: {why}");
             Err(Error::new(Kind::Unsure, message))
@@ -605,25 +486,8 @@ impl Drop for PostgresTransaction<'_> {
     fn drop(&mut self) {
         if !self.is_over {
             self.origins.clear();
-            if self.connection.is_open() {
-                let _ = self.connection.script("ROLLBACK");
-            }
+            let _ = self.connection.script("ROLLBACK");
         }
-    }
-}
-
-/// A row with the columns of a schedule.
-pub fn schedule(row: &Row) -> Schedule<'_> {
-    let payload = row.get(8);
-    Schedule {
-        id: row.get::<_, i64>(0) as u64,
-        due_ms: row.get(1),
-        created_ms: row.get(2),
-        channel: row.get(3),
-        from: row.get(4),
-        headers: row.get(5),
-        reply: row.get(6),
-        payload: if row.get(7) { Payload::Json(payload) } else { Payload::Text(payload) },
     }
 }
 

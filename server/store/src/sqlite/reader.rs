@@ -4,7 +4,7 @@ use super::database::{check_owner, BUSY_TIMEOUT};
 use super::files::Files;
 use super::schema::ACTIVE_SHIFT;
 use crate::page::Found;
-use crate::{Channel, Error, Job, Keep, Kind, Page, Payload, Promise, Queue, Range, Reader, Schedule, Topic};
+use crate::{Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Topic};
 use rusqlite::{params, Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -197,8 +197,9 @@ impl Reader for SqliteReader {
         })
     }
 
-    fn promise(&self) -> Result<Promise, Error> {
-        Ok(Promise::ThisDisk)
+    fn messages(&self) -> Result<u64, Error> {
+        let select = "SELECT ifnull(sum(messages), 0) FROM channel WHERE name IS NOT NULL";
+        self.read(|connection| connection.query_row(select, [], |row| Ok(row.get::<_, i64>(0)? as u64)))
     }
 
     fn backup(&self, to: &Path) -> Result<(), Error> {

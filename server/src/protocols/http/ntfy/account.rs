@@ -10,7 +10,10 @@ use serde_json::{json, Map, Value};
 /// The answer to `GET /v1/health`, `version` or `account`.
 pub fn describe(name: &str, caller: &Caller, server: &Server) -> Value {
     match name {
-        "health" => json!({"healthy": true}),
+        "health" => match server.store.as_ref().and_then(|store| store.health()) {
+            Some(store) => json!({"healthy": store.writable, "store": store}),
+            None => json!({"healthy": true}),
+        },
         "version" => json!({"version": env!("CARGO_PKG_VERSION"), "commit": "", "date": ""}),
         _ => {
             let account = caller.login.as_ref().and_then(|login| login.account.as_deref());

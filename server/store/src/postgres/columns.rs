@@ -1,0 +1,105 @@
+//! Rows that a transaction collects, as one array for each column, and the statements that take them. So thousands of rows are
+//! one statement.
+
+use super::connection::Values;
+
+/// Defines the arrays of a statement, in the order of its parameters.
+macro_rules! columns {
+    ($(#[$about:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:literal) => {
+        $(#[$about])*
+        #[derive(Default)]
+        pub struct $name {
+            $($column: Vec<$kind>),*
+        }
+
+        impl $name {
+            /// Adds a row.
+            #[allow(clippy::too_many_arguments)]
+            pub fn push(&mut self, $($column: $kind),*) {
+                $(self.$column.push($column);)*
+            }
+
+            /// The statement with all rows so far, if there are any.
+            pub fn take(&mut self) -> Option<(&'static str, Values)> {
+                let $name { $($column),* } = std::mem::take(self);
+                ($(!$column.is_empty())&&*).then(|| ($statement, vec![$(Box::new($column) as _),*]))
+            }
+        }
+    };
+}
+
+columns! {
+    /// New messages. One that is there already was saved before its answer was lost, and is not counted again.
+    Messages {
+        channel: i64, place: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32, is_json: bool, sender: String,
+        headers: Option<String>, reply: Option<String>, payload: String
+    }
+    "WITH added AS (
+        INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload)
+        SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
+            $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[])
+        ON CONFLICT DO NOTHING RETURNING channel, place, seq, origin, bytes
+    )
+    UPDATE hubbub.channel SET last_seq = greatest(last_seq, new.seq), last_place = greatest(last_place, new.place),
+        messages = channel.messages + new.messages, bytes = channel.bytes + new.bytes
+    FROM (SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq, max(place) AS place, count(*) AS messages,
+        sum(bytes) AS bytes FROM added GROUP BY channel) AS new
+    WHERE channel.id = new.id"
+}
+
+columns! {
+    /// The keys under which messages were taken.
+    Keys { channel: i64, stem: String, number: i64, count: i64, seq: i64, place: i64, server: i32, at_ms: i64 }
+    "INSERT INTO hubbub.once SELECT * FROM unnest($1::bigint[], $2::text[], $3::bigint[], $4::bigint[], $5::bigint[],
+        $6::bigint[], $7::integer[], $8::bigint[]) ON CONFLICT DO NOTHING"
+}
+
+columns! {
+    /// What one server has counted in channels.
+    Counts { channel: i64, server: i32, last_seq: i64, published: i64 }
+    "INSERT INTO hubbub.counted AS old SELECT channel, server, max(last_seq), max(published)
+    FROM unnest($1::bigint[], $2::integer[], $3::bigint[], $4::bigint[]) AS new (channel, server, last_seq, published)
+    GROUP BY channel, server ON CONFLICT (channel, server) DO UPDATE
+    SET last_seq = greatest(old.last_seq, excluded.last_seq), published = greatest(old.published, excluded.published)"
+}
+
+columns! {
+    /// What is said of channels. Servers hear of changes and deletions at different times: the latest counts.
+    Descriptions {
+        id: i64, created_ms: i64, stays: bool, topic: Option<String>, topic_by: Option<String>, topic_at_ms: Option<i64>,
+        kept: bool, keep_ms: Option<i64>, keep_bytes: Option<i64>, deleted_ms: Option<i64>
+    }
+    "UPDATE hubbub.channel AS old SET created_ms = least(old.created_ms, new.created_ms), stays = new.stays, topic = new.topic,
+        topic_by = new.topic_by, topic_at_ms = new.topic_at_ms, kept = new.kept, keep_ms = new.keep_ms,
+        keep_bytes = new.keep_bytes, deleted_ms = new.deleted_ms
+    FROM (SELECT DISTINCT ON (id) * FROM unnest($1::bigint[], $2::bigint[], $3::boolean[], $4::text[], $5::text[], $6::bigint[],
+            $7::boolean[], $8::bigint[], $9::bigint[], $10::bigint[]) WITH ORDINALITY
+        AS new (id, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, deleted_ms, n)
+        ORDER BY id, n DESC) AS new
+    WHERE old.id = new.id AND coalesce(old.topic_at_ms, 0) <= coalesce(new.topic_at_ms, 0)
+        AND coalesce(new.topic_at_ms >= cleared_ms, true)"
+}
+
+columns! {
+    /// New and changed jobs.
+    Jobs { queue: i64, place: i64, attempt: i32, message: String }
+    "INSERT INTO hubbub.job SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::text[])
+    ON CONFLICT (queue, place) DO UPDATE SET attempt = excluded.attempt, message = excluded.message"
+}
+
+columns! {
+    /// Jobs that are done.
+    DoneJobs { queue: i64, place: i64 }
+    "DELETE FROM hubbub.job WHERE (queue, place) IN (SELECT * FROM unnest($1::bigint[], $2::bigint[]))"
+}
+
+columns! {
+    /// Keys that may have been taken. The rows of a stem do not overlap, so only one can begin before the first number.
+    Wanted { channel: String, stem: String, first: i64, last: i64 }
+    "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
+    FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[]) AS wanted (channel, stem, first, last)
+    JOIN hubbub.channel ON channel.name = wanted.channel
+    CROSS JOIN LATERAL (SELECT * FROM hubbub.once WHERE once.channel = channel.id AND once.stem = wanted.stem
+        AND number < last ORDER BY number DESC LIMIT last - first) AS once
+    WHERE number + count > first"
+}
