@@ -41,6 +41,12 @@ impl Disk {
         self.folder.path()
     }
 
+    /// An empty one of the same kind.
+    pub fn another(&self) -> Disk {
+        let store = if self.database.is_some() { Store::Postgres } else { Store::Sqlite };
+        store.disk().expect("this machine has that store")
+    }
+
     /// A hub with this disk.
     pub fn hub(&self) -> Builder {
         let builder = hub::builder().name("alpha").data_dir(self.path());
@@ -53,8 +59,7 @@ impl Disk {
     /// The rows that a statement finds, their columns separated by `|`. It may read the view `history` and the tables.
     pub fn sql(&self, text: &str) -> Vec<String> {
         if let Some((server, url)) = &self.database {
-            let database = url.rsplit('/').next().expect("a path");
-            let found = server.sql(database, &format!("SET search_path = hubbub; {text}"));
+            let found = server.sql(url, &format!("SET search_path = hubbub; {text}"));
             return found.lines().map(str::to_owned).collect();
         }
         let database =

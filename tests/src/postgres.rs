@@ -5,7 +5,9 @@ use crate::process::Process;
 use crate::wait;
 use rustix::process::Signal;
 use std::fs;
-use std::net::TcpListener;
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -38,14 +40,19 @@ fn programs() -> Option<&'static Path> {
     FOUND.get_or_init(find).as_deref()
 }
 
-/// Runs one of the programs. They refuse to work for root.
+/// Whether this machine has PostgreSQL.
+pub fn is_installed() -> bool {
+    programs().is_some()
+}
+
+/// Runs one of the programs. They refuse to work for root, so that becomes nobody.
 fn command(program: &str) -> Command {
     let path = programs().expect("the caller has found PostgreSQL").join(program);
     if !rustix::process::geteuid().is_root() {
         return Command::new(path);
     }
     let mut command = Command::new("setpriv");
-    command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups"]).arg(path);
+    command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]).arg(path).current_dir("/");
     command
 }
 
@@ -59,7 +66,7 @@ fn done(output: std::io::Result<Output>) -> String {
 impl Postgres {
     /// Starts a server with these settings. `None`, and a word, where there is no PostgreSQL.
     pub fn start(settings: &[&str]) -> Option<Postgres> {
-        if programs().is_none() {
+        if !is_installed() {
             println!("SKIPPED: PostgreSQL is not installed");
             return None;
         }
@@ -67,7 +74,7 @@ impl Postgres {
         let data = folder.path().join("data");
         done(
             command("initdb")
-                .args(["-U", "hubbub", "-A", "trust", "-E", "UTF8", "--no-sync", "-D"])
+                .args(["-U", "hubbub", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync", "-D"])
                 .arg(&data)
                 .output(),
         );
@@ -83,58 +90,59 @@ impl Postgres {
     }
 
     fn run(folder: tempfile::TempDir, settings: &[&str]) -> Postgres {
-        let port = TcpListener::bind("127.0.0.1:0")
-            .and_then(|socket| socket.local_addr())
-            .expect("a free port")
-            .port();
-        let child = Postgres::launch(&folder, port, settings);
-        Postgres { child, port, folder }
-    }
-
-    /// Starts it in a shell, which kills it when this process ends, however that ends.
-    fn launch(folder: &tempfile::TempDir, port: u16, settings: &[&str]) -> Child {
-        const WATCH: &str = r#"exec 3<&0; "$@" </dev/null & read -r _ <&3; kill -QUIT $!; wait"#;
-        let log = fs::File::create(folder.path().join("log")).expect("a log can be made");
-        let program = command("postgres");
+        // The shell ends the server and removes its files when this process ends, however that ends.
+        const WATCH: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
+            [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
+        // Below the ports that the system gives to others, so that it stays free.
+        let port = wait::until("a free port", || {
+            let port = 12_000 + (RandomState::new().hash_one(0) % 20_000) as u16;
+            TcpStream::connect(("127.0.0.1", port)).is_err().then_some(port)
+        });
+        let (log, program) = (folder.path().join("log"), command("postgres"));
         let mut shell = Command::new("sh");
-        shell.args(["-c", WATCH, "sh"]).arg(program.get_program()).args(program.get_args());
+        shell.args(["-c", WATCH]).arg(folder.path()).arg(program.get_program()).args(program.get_args());
         shell
             .arg("-D")
             .arg(folder.path().join("data"))
             .args(["-p", &port.to_string(), "-k"])
             .arg(folder.path());
-        shell.args(["-c", "listen_addresses=127.0.0.1", "-c", "max_connections=200"]);
-        shell.args(settings.iter().flat_map(|setting| ["-c", setting]));
-        let child = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().expect("it starts");
-        wait::until("PostgreSQL", || {
-            let asked = Postgres::psql_at(port, "postgres", "SELECT 1").output().ok()?;
-            asked.status.success().then_some(())
-        });
-        child
+        let own = ["listen_addresses=127.0.0.1", "max_connections=400", "dynamic_shared_memory_type=mmap"];
+        shell.args(own.iter().chain(settings).flat_map(|setting| ["-c", setting])).current_dir("/");
+        shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(fs::File::create(&log).expect("a log can be made"));
+        let server = Postgres { child: shell.spawn().expect("it starts"), port, folder };
+        let ready = wait::within(3 * wait::PATIENCE, || server.try_sql("postgres", "SELECT 1").ok());
+        assert!(
+            ready.is_some(),
+            "PostgreSQL did not start:\n{}",
+            fs::read_to_string(log).unwrap_or_default()
+        );
+        server
     }
 
-    /// A server that has everything that this one has, and follows it. This one must be configured to wait for
-    /// `name`, if it is to.
-    pub fn replica(&self, name: &str) -> Postgres {
+    /// A server that has everything that this one has, and follows it.
+    pub fn replica(&self, settings: &[&str]) -> Postgres {
         let folder = Postgres::folder();
         let mut copy = command("pg_basebackup");
-        copy.args([
-            "-h",
-            "127.0.0.1",
-            "-p",
-            &self.port.to_string(),
-            "-U",
-            "hubbub",
-            "-c",
-            "fast",
-            "-R",
-            "--no-sync",
-            "-D",
-        ]);
+        copy.args(["-d", &self.url("postgres"), "-c", "fast", "-R", "--no-sync", "--no-manifest", "-D"]);
         done(copy.arg(folder.path().join("data")).output());
-        let from =
-            format!("primary_conninfo=host=127.0.0.1 port={} user=hubbub application_name={name}", self.port);
-        Postgres::run(folder, &[&from])
+        let replica = Postgres::run(folder, settings);
+        self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'");
+        replica
+    }
+
+    /// Has commits wait for the replica from now on.
+    pub fn await_replica(&self) {
+        self.set("synchronous_standby_names = '*'");
+        self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'");
+    }
+
+    /// Changes a setting while it runs.
+    pub fn set(&self, setting: &str) {
+        self.sql("postgres", &format!("ALTER SYSTEM SET {setting}"));
+        self.sql("postgres", "SELECT pg_reload_conf()");
     }
 
     /// The address of a new database for hubs.
@@ -155,21 +163,29 @@ impl Postgres {
         self.port
     }
 
-    fn psql_at(port: u16, database: &str, sql: &str) -> Command {
+    /// `psql` for a database, which is given by its name or its address.
+    pub fn psql(&self, database: &str) -> Command {
         let mut psql = Command::new(programs().expect("it runs").join("psql"));
-        psql.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-U", "hubbub", "-d", database]);
-        psql.args(["-v", "ON_ERROR_STOP=1", "-XAtqc", sql]);
+        let url = if database.contains('/') { database.to_owned() } else { self.url(database) };
+        psql.args(["-d", &url, "-v", "ON_ERROR_STOP=1", "-XAtq"]);
         psql
     }
 
     /// Runs statements in a database, and returns what they find.
     pub fn sql(&self, database: &str, sql: &str) -> String {
-        done(Postgres::psql_at(self.port, database, sql).output())
+        self.try_sql(database, sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// Starts it again after [`Postgres::kill`].
-    pub fn restart(&mut self, settings: &[&str]) {
-        self.child = Postgres::launch(&self.folder, self.port, settings);
+    /// The same, or the error.
+    pub fn try_sql(&self, database: &str, sql: &str) -> Result<String, String> {
+        let output = self.psql(database).args(["-c", sql]).output().expect("psql starts");
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+        output.status.success().then(|| text(&output.stdout)).ok_or_else(|| text(&output.stderr))
+    }
+
+    /// Waits until a statement finds something.
+    pub fn wait_for(&self, database: &str, sql: &str) -> String {
+        wait::until(sql, || Some(self.sql(database, sql)).filter(|found| !found.is_empty()))
     }
 
     /// Its first process.
@@ -181,15 +197,23 @@ impl Postgres {
     /// Kills it with all that belongs to it, as if the machine was gone.
     pub fn kill(&mut self) {
         let first = self.process();
-        // Those that it starts later notice its end.
+        // Meanwhile it starts no others, and those that end keep their pids.
         first.pause();
         first.children().into_iter().chain([first]).for_each(|process| process.signal(Signal::KILL));
+        let _ = self.child.stdin.take().map(|mut shell| shell.write_all(b"keep\n"));
         let _ = self.child.wait();
     }
 
     /// Makes a replica accept writes.
     pub fn promote(&self) {
         self.sql("postgres", "SELECT pg_promote()");
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // This closes the shell's input.
+        let _ = self.child.wait();
     }
 }
 

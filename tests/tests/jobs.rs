@@ -3,12 +3,18 @@
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 
-use hubbub_tests::{hub, wait, Client, Cluster, Encoding, Event, Hub, Program};
+use hubbub_tests::{on_every_store, wait, Client, Cluster, Disk, Encoding, Event, Hub, Program};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
 
 const JOBS: usize = 20;
+
+on_every_store!(
+    a_group_that_is_away_misses_nothing_even_if_the_server_is_killed,
+    a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once,
+    a_flood_is_kept_while_the_workers_are_away,
+);
 
 fn member(hub: &Hub) -> Client {
     let mut client = hub.client(Encoding::Json);
@@ -142,14 +148,12 @@ fn a_command_that_fails_is_tried_again() {
     wait_idle(&hub);
 }
 
-#[test]
-fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed() {
-    let folder = tempfile::tempdir().unwrap();
-    let start = || hub::builder().name("alpha").data_dir(folder.path()).start();
+fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk) {
+    let start = || disk.hub().start();
     let first = start();
     drop(member(&first));
     let wanted = publish(std::slice::from_ref(&first));
-    wait_rows(folder.path(), "job", JOBS);
+    wait_rows(disk, "job", JOBS);
     first.kill();
     let mut second = start();
     let mut bob = member(&second);
@@ -170,14 +174,12 @@ fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed() {
     bob.nothing_more();
 }
 
-#[test]
-fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let start = || hub::builder().name("alpha").data_dir(folder.path()).start();
+fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once(disk: &Disk) {
+    let start = || disk.hub().start();
     let first = start();
     first.client(Encoding::Json).ask("create jobs keep=1h").ok();
     drop(member(&first));
-    wait_rows(folder.path(), "queue", 1);
+    wait_rows(disk, "queue", 1);
     let wanted = publish(std::slice::from_ref(&first));
     first.kill();
     let second = start();
@@ -189,12 +191,9 @@ fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once() {
 }
 
 /// Waits until a table of the database has so many rows.
-fn wait_rows(folder: &Path, table: &str, rows: usize) {
+fn wait_rows(disk: &Disk, table: &str, rows: usize) {
     wait::until(&format!("the rows of {table} on disk"), || {
-        let database = rusqlite::Connection::open(folder.join("hubbub.db")).ok()?;
-        let query = format!("SELECT count(*) FROM {table}");
-        let count = database.query_row(&query, [], |row| row.get::<_, i64>(0)).ok()?;
-        (count == rows as i64).then_some(())
+        (disk.sql(&format!("SELECT count(*) FROM {table}")) == [rows.to_string()]).then_some(())
     });
 }
 
@@ -220,11 +219,9 @@ fn jobs_of_a_killed_server_are_done_when_it_is_back() {
     assert_eq!(done, wanted);
 }
 
-#[test]
-fn a_flood_is_kept_while_the_workers_are_away() {
+fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
     const LINES: usize = 150_000;
-    let folder = tempfile::tempdir().unwrap();
-    let hub = hub::builder().name("alpha").data_dir(folder.path()).start();
+    let hub = disk.hub().start();
     drop(member(&hub));
     let mut program = Program::hubbub(&hub, ["pub", "jobs", "-"]);
     let lines: String = (0..LINES).map(|n| format!("{n}\n")).collect();
@@ -232,7 +229,7 @@ fn a_flood_is_kept_while_the_workers_are_away() {
     program.finish().ok();
     let groups = hub.client(Encoding::Json).ask("groups").json()["groups"].clone();
     assert_eq!(groups[0]["waiting"], LINES);
-    wait_rows(folder.path(), "job", LINES);
+    wait_rows(disk, "job", LINES);
 }
 
 #[test]

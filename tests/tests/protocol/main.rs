@@ -11,7 +11,6 @@ mod computing;
 mod encodings;
 mod events;
 mod groups;
-mod history;
 mod json;
 mod logs;
 mod messages;

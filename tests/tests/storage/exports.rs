@@ -1,7 +1,13 @@
 //! Channels that move as files: `hubbub history --export` and `hubbub import`.
 
-use hubbub_tests::{hub, hubbub, Encoding, Hub, Program};
+use hubbub_tests::{hub, hubbub, on_every_store, Disk, Encoding, Hub, Program};
 use std::path::Path;
+
+on_every_store!(
+    a_kept_channel_moves_to_another_hub_with_its_ids,
+    a_recent_channel_remembers_the_last_messages_of_a_file,
+    what_cannot_be_imported_is_refused_with_its_lines,
+);
 
 fn export(hub: &Hub, channel: &str) -> String {
     hubbub(hub, ["history", channel, "--export"]).ok().to_owned()
@@ -12,9 +18,9 @@ fn import(hub: &Hub, path: &Path) -> String {
     hubbub(hub, ["import".as_ref(), path.as_os_str(), "--data-dir".as_ref(), data_dir]).ok().to_owned()
 }
 
-#[test]
-fn a_kept_channel_moves_to_another_hub_with_its_ids() {
-    let (old, new) = (Hub::with(["--name", "old"]), Hub::with(["--name", "new"]));
+fn a_kept_channel_moves_to_another_hub_with_its_ids(disk: &Disk) {
+    let other = disk.another();
+    let (old, new) = (disk.hub().start(), other.hub().start());
     for hub in [&old, &new] {
         hub.client(Encoding::Text).ask("create alerts keep=forever").ok();
     }
@@ -40,9 +46,8 @@ fn a_kept_channel_moves_to_another_hub_with_its_ids() {
     assert!(export(&new, "alerts").lines().last().unwrap().contains("\"newer\""));
 }
 
-#[test]
-fn a_recent_channel_remembers_the_last_messages_of_a_file() {
-    let hub = Hub::start();
+fn a_recent_channel_remembers_the_last_messages_of_a_file(disk: &Disk) {
+    let hub = disk.hub().start();
     let message = |n: u64| {
         let at = format!("2026-05-01T09:{:02}:{:02}.000Z", n / 60, n % 60);
         format!(r#"{{"channel":"ops","from":"bob","seq":{n},"origin":"old-1","at":"{at}","data":{n}}}"#)
@@ -58,9 +63,8 @@ fn a_recent_channel_remembers_the_last_messages_of_a_file() {
     assert_eq!(history.lines().collect::<Vec<_>>(), kept);
 }
 
-#[test]
-fn what_cannot_be_imported_is_refused_with_its_lines() {
-    let hub = Hub::start();
+fn what_cannot_be_imported_is_refused_with_its_lines(disk: &Disk) {
+    let hub = disk.hub().start();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("wrong.jsonl");
     let good =

@@ -19,6 +19,7 @@ on_every_store!(
     a_channel_that_is_deleted_and_kept_again_starts_anew,
     a_publisher_notices_that_a_channel_is_kept_now,
     rules_have_old_messages_deleted,
+    a_key_is_known_after_a_crash,
     no_acknowledged_message_is_lost_however_often_the_server_is_killed,
 );
 
@@ -112,12 +113,24 @@ fn a_publisher_notices_that_a_channel_is_kept_now(disk: &Disk) {
 }
 
 fn rules_have_old_messages_deleted(disk: &Disk) {
-    let rule = ["--keep", "audit.>=1s"];
-    let hub = disk.hub().args(rule).start();
-    hub.client(Encoding::Json).ask("publish audit.a old").ok();
-    wait::until("the end of its time", || {
-        (disk.sql("SELECT count(*) FROM history WHERE channel = 'audit.a'") == ["0"]).then_some(())
+    let hub = disk.hub().args(["--keep", "audit.>=1s,small=forever/2500"]).start();
+    let mut bob = hub.client(Encoding::Json);
+    bob.ask("publish audit.a old").ok();
+    for _ in 0..5 {
+        bob.ask(&format!("publish small {}", "x".repeat(1000))).ok();
+    }
+    wait::until("the end of their time", || {
+        let left = disk.sql("SELECT channel FROM history WHERE channel IN ('audit.a', 'small')");
+        (left == ["small", "small"]).then_some(())
     });
+}
+
+fn a_key_is_known_after_a_crash(disk: &Disk) {
+    let publish = json!({"op": "publish", "channel": "audit.a", "data": "once", "once": "k1"});
+    let ids =
+        [0, 1].map(|_| start(disk).client(Encoding::Json).ask_object(publish.clone()).json()["id"].clone());
+    assert_eq!(ids[0], ids[1]);
+    assert_eq!(data(&start(disk), "audit.a"), ["once"]);
 }
 
 /// One publisher's numbers: acknowledged ones, and the last one sent.

@@ -5,6 +5,7 @@
 mod copies;
 mod disk;
 mod exports;
+mod history;
 mod kept;
 mod restart;
 mod schedules;

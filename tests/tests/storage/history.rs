@@ -1,12 +1,28 @@
 //! What a channel remembers, and how much of it.
 
 use hubbub_tests::transcript::play;
-use hubbub_tests::{hub, in_every_encoding, Encoding, Hub};
+use hubbub_tests::{on_every_store, Disk, Encoding};
 use serde_json::{json, Value};
 
-in_every_encoding!(the_last_messages_are_remembered, the_oldest_go_first);
+on_every_store!(
+    the_history_is_the_same_in_every_encoding,
+    a_remembered_message_is_the_event_without_its_first_key,
+    since_leaves_out_what_is_known,
+    messages_bytes_and_the_total_are_bounded_by_the_options,
+    a_message_larger_than_the_limit_is_delivered_and_not_remembered,
+    a_subscriber_that_was_away_gets_what_it_missed,
+    a_subscriber_catches_up_beyond_a_message_that_fills_a_page,
+    the_character_zero_does_not_stop_the_database,
+);
 
-fn the_last_messages_are_remembered(encoding: Encoding) {
+fn the_history_is_the_same_in_every_encoding(disk: &Disk) {
+    for encoding in [Encoding::Text, Encoding::Json, Encoding::Frame] {
+        the_last_messages_are_remembered(&disk.another(), encoding);
+        the_oldest_go_first(&disk.another(), encoding);
+    }
+}
+
+fn the_last_messages_are_remembered(disk: &Disk, encoding: Encoding) {
     let script = "
         bob> publish ops one
         bob= ok published ops to 0
@@ -30,11 +46,11 @@ fn the_last_messages_are_remembered(encoding: Encoding) {
         eve> history nope
         eve= error no-such-channel: …
     ";
-    play(&Hub::start(), encoding, script);
+    play(&disk.hub().start(), encoding, script);
 }
 
-fn the_oldest_go_first(encoding: Encoding) {
-    let hub = Hub::start();
+fn the_oldest_go_first(disk: &Disk, encoding: Encoding) {
+    let hub = disk.hub().start();
     let mut client = hub.client(encoding);
     for n in 1..=130 {
         client.ask(&format!("publish ops {n}")).ok();
@@ -45,9 +61,8 @@ fn the_oldest_go_first(encoding: Encoding) {
     assert_eq!(client.ask("history ops 1000000").rows().len(), 100);
 }
 
-#[test]
-fn a_remembered_message_is_the_event_without_its_first_key() {
-    let hub = Hub::start();
+fn a_remembered_message_is_the_event_without_its_first_key(disk: &Disk) {
+    let hub = disk.hub().start();
     let mut client = hub.named(Encoding::Json, "bob");
     client.ask_object(json!({"op": "hello", "ids": true})).ok();
     client.ask("subscribe ops").ok();
@@ -60,9 +75,8 @@ fn a_remembered_message_is_the_event_without_its_first_key() {
     assert_eq!(history.json()["messages"], json!([event]));
 }
 
-#[test]
-fn since_leaves_out_what_is_known() {
-    let hub = Hub::start();
+fn since_leaves_out_what_is_known(disk: &Disk) {
+    let hub = disk.hub().start();
     let mut client = hub.client(Encoding::Json);
     for n in 1..=5 {
         client.ask(&format!("publish ops {n}")).ok();
@@ -78,9 +92,9 @@ fn since_leaves_out_what_is_known() {
     assert_eq!(text.ask("history ops since=4").rows().len(), 1);
 }
 
-#[test]
-fn messages_bytes_and_the_total_are_bounded_by_the_options() {
-    let hub = hub::builder()
+fn messages_bytes_and_the_total_are_bounded_by_the_options(disk: &Disk) {
+    let hub = disk
+        .hub()
         .args(["--history-messages", "10", "--history-bytes", "5000", "--history-total-bytes", "12000"])
         .start();
     let mut client = hub.client(Encoding::Json);
@@ -106,15 +120,15 @@ fn messages_bytes_and_the_total_are_bounded_by_the_options() {
     assert_eq!(count(&mut client, "small"), 10, "a busy channel does not push out a quiet one");
     assert!(count(&mut client, "many.19") >= 1);
 
-    let forgetful = Hub::with(["--history-messages", "0"]);
+    let other = disk.another();
+    let forgetful = other.hub().args(["--history-messages", "0"]).start();
     let mut client = forgetful.client(Encoding::Json);
     client.ask("publish ops hi").ok();
     assert_eq!(count(&mut client, "ops"), 0);
 }
 
-#[test]
-fn a_message_larger_than_the_limit_is_delivered_and_not_remembered() {
-    let hub = Hub::with(["--history-bytes", "1000"]);
+fn a_message_larger_than_the_limit_is_delivered_and_not_remembered(disk: &Disk) {
+    let hub = disk.hub().args(["--history-bytes", "1000"]).start();
     let mut client = hub.client(Encoding::Json);
     client.ask("subscribe ops").ok();
     client.ask(&format!("publish ops {}", "x".repeat(2000))).ok();
@@ -128,9 +142,8 @@ fn missed(client: &mut hubbub_tests::Client, since: Value) -> Vec<String> {
     client.events_so_far().iter().map(|event| event.get("data").as_str().unwrap().to_owned()).collect()
 }
 
-#[test]
-fn a_subscriber_that_was_away_gets_what_it_missed() {
-    let hub = Hub::start();
+fn a_subscriber_that_was_away_gets_what_it_missed(disk: &Disk) {
+    let hub = disk.hub().start();
     let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.client(Encoding::Json));
     let ids: Vec<Value> =
         (1..=5).map(|n| bob.ask(&format!("publish ops {n}")).json()["id"].clone()).collect();
@@ -153,4 +166,22 @@ fn a_subscriber_that_was_away_gets_what_it_missed() {
         ann= ok subscribed to ops
     ";
     play(&hub, Encoding::Text, script);
+}
+
+fn a_subscriber_catches_up_beyond_a_message_that_fills_a_page(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "ops=1h"]).start();
+    let mut bob = hub.client(Encoding::Json);
+    for length in [600_000, 1, 600_000, 2] {
+        bob.ask(&format!("publish ops {}", "x".repeat(length))).ok();
+    }
+    let lengths: Vec<usize> = missed(&mut bob, "1h".into()).iter().map(String::len).collect();
+    assert_eq!(lengths, [600_000, 1, 600_000, 2]);
+}
+
+fn the_character_zero_does_not_stop_the_database(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "ops=1h"]).start();
+    let mut bob = hub.client(Encoding::Json);
+    bob.ask_object(json!({"op": "create", "channel": "ops", "topic": "a\0b"})).ok();
+    hub.client(Encoding::Text).ask("publish ops c\0d").ok();
+    assert_eq!(missed(&mut bob, "1h".into()), ["c\0d"]);
 }
