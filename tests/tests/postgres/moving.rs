@@ -1,0 +1,85 @@
+//! `hubbubd migrate`: from a file to PostgreSQL, and back.
+
+use crate::{insist, on, subscriber};
+use hubbub_tests::{binaries, hub, hubbub, postgres, Encoding, Finished, Hub, Program};
+use std::process::Command;
+
+pub fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
+    let mut command = Command::new(binaries::hubbubd());
+    command.args(args);
+    Program::start(command).finish()
+}
+
+/// What must be the same after a move.
+fn contents(hub: &Hub) -> Vec<String> {
+    let export = |channel| hubbub(hub, ["history", channel, "--export"]).ok().to_owned();
+    let ask = |line| hub.operator().ask(line).lines().join("\n");
+    let schedule = hub.operator().ask("schedules").json()["schedules"][0]["data"].to_string();
+    vec![export("logs.shop"), export("chat"), ask("topic logs.shop"), schedule]
+}
+
+fn stop(mut hub: Hub) {
+    hub.terminate();
+    assert!(hub.wait_end().success());
+}
+
+#[test]
+fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
+    let Some(server) = postgres::shared() else { return };
+    let (url, folder) = (server.database(), tempfile::tempdir().unwrap());
+    let (path, group) = (folder.path().to_str().unwrap(), "jobs group=workers ack=on");
+    let alpha = || hub::builder().name("alpha").data_dir(folder.path());
+    let migrate = |way| hubbubd(["migrate", way, &url, "--name", "alpha", "--data-dir", path]);
+    assert!(migrate("--to").failed(2).contains("is this the data folder?"));
+    assert!(migrate("--from").failed(2).contains("is this the right database?"));
+
+    let hub = alpha().start();
+    drop(subscriber(&hub, group));
+    let mut admin = hub.operator();
+    for line in [
+        "create logs.shop keep=forever the shop",
+        "publish chat hello",
+        "publish jobs resize",
+        "schedule chat 1h later",
+        "account add ann role=admin",
+        "allow everyone > read-write",
+    ] {
+        admin.ask(line).ok();
+    }
+    let login = format!("login {}", admin.ask("token create ann").json()["token"].as_str().unwrap());
+    drop(admin);
+    // More than a page.
+    let mut publisher = Program::hubbub(&hub, ["pub", "logs.shop", "-", "--header", "a=b"]);
+    publisher.feed((1..=5_100).map(|n| format!("message {n}\n")).collect::<String>());
+    publisher.finish().ok();
+    let before = contents(&hub);
+    assert!(migrate("--to").failed(2).contains("stop it first"));
+    stop(hub);
+    for _ in 0..2 {
+        let moved = migrate("--to");
+        assert!(moved.ok().contains("schedules (1), jobs (1)") && moved.stderr.contains("100%"), "{moved:?}");
+    }
+    assert_eq!(server.sql(&url, "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"), "5100");
+
+    let hub = on(&url, alpha()).start();
+    assert!(contents(&hub) == before, "something has changed on the way there");
+    assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_dump"));
+    let beta = on(&url, hub::builder().name("beta")).start();
+    assert_eq!(insist(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
+    assert_eq!(insist(&mut beta.client(Encoding::Json), "of beta"), 5_102);
+    let before = contents(&hub);
+    stop(beta);
+    stop(hub);
+    server.wait_for(
+        &url,
+        "SELECT 1 FROM hubbub.server WHERE name = 'alpha' AND pg_try_advisory_xact_lock(7411, number)",
+    );
+    assert!(migrate("--from").ok().contains("the old file is now"));
+
+    assert!(!hubbubd(["check", "--database", "--data-dir", path]).ok().contains("odd "));
+    let hub = alpha().start();
+    assert!(contents(&hub) == before, "something has changed on the way back");
+    assert_eq!(insist(&mut hub.client(Encoding::Json), "at home"), 5_103);
+    assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
+    hub.client(Encoding::Json).ask(&login).ok();
+}

@@ -1,0 +1,107 @@
+//! Applications publish in their own transactions, with `hubbub_publish`.
+
+use crate::{cluster, history, on, subscriber};
+use hubbub_tests::{hub, postgres, Encoding, Program};
+use serde_json::json;
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+#[test]
+fn a_row_and_its_message_happen_together_or_not_at_all() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let cluster = cluster(&url);
+    server.sql(&url, "CREATE TABLE orders (id int, state text); INSERT INTO orders VALUES (7, 'new')");
+    for channel in ["logs.orders", "chat"] {
+        let mut readers = [0, 1, 2].map(|at| cluster.client(at, Encoding::Json));
+        readers.iter_mut().for_each(|reader| drop(reader.ask(&format!("subscribe {channel}"))));
+        let order = |state: &str, end: &str| {
+            let sql = format!(
+                "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
+                 SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{{\"title\": \"Shop\"}}'); {end}"
+            );
+            server.sql(&url, &sql);
+        };
+        order("lost", "ROLLBACK");
+        order("paid", "COMMIT");
+        for reader in &mut readers {
+            let event = reader.event();
+            assert_eq!(
+                (event.get("data"), &event.get("headers")["title"]),
+                (&"order 7 is paid".into(), &"Shop".into())
+            );
+        }
+    }
+    assert_eq!(server.sql(&url, "SELECT state FROM orders"), "paid");
+}
+
+#[test]
+fn a_message_of_an_application_is_heard_at_once() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let cluster = cluster(&url);
+    let mut reader = subscriber(cluster.hub(2), "logs.orders");
+    let mut application = Program::start(server.psql(&url));
+    let mut input = application.stdin();
+    let mut took = [0; 41].map(|_| {
+        let sent = Instant::now();
+        writeln!(input, "SELECT hubbub_publish('logs.orders', jsonb_build_object('id', 7));").unwrap();
+        assert_eq!(reader.event().get("data"), &json!({"id": 7}));
+        sent.elapsed()
+    });
+    took.sort();
+    println!("heard {:?} after the statement was sent, and at most {:?}", took[20], took[40]);
+    // Without the notification, each would wait a second for the next look.
+    assert!(took[10] < Duration::from_millis(500), "{took:?}");
+}
+
+#[test]
+fn each_is_published_once_and_in_order_while_servers_are_killed() {
+    const EACH: u64 = 2_000;
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let mut cluster = cluster(&url);
+    let publish = |part: u64| {
+        let numbers = format!("generate_series({}, {})", part * EACH + 1, (part + 1) * EACH);
+        server.sql(&url, &format!("SELECT count(hubbub_publish('logs.n', to_jsonb(n))) FROM {numbers} AS n"));
+    };
+    for at in 0..3 {
+        publish(at as u64);
+        cluster.kill(at);
+    }
+    // While no server runs.
+    publish(3);
+    cluster.restart(0);
+    server.wait_for(&url, "SELECT 1 WHERE NOT EXISTS (SELECT FROM hubbub.incoming)");
+    assert!(history(cluster.hub(0), "logs.n").into_iter().eq(1..=4 * EACH));
+}
+
+#[test]
+fn what_a_hub_would_refuse_fails_in_the_transaction() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let hub = on(&url, hub::builder()).start();
+    for (arguments, told) in [
+        ("'a b', 'x'", "Names are like alerts.disk"),
+        ("'$sys.x', 'x'", "not the name of a channel"),
+        ("NULL, 'x'", "not the name of a channel"),
+        ("repeat('a', 201), 'x'", "not the name of a channel"),
+        ("repeat('a.', 16) || 'a', 'x'", "not the name of a channel"),
+        ("'a', NULL", "the message is null"),
+        ("'a', repeat('x', 1000000)", "at most 1000000 bytes"),
+        ("'a', 'x', '[]'", "an object of at most 64 strings"),
+        ("'a', 'x', '{\"a\": 1}'", "an object of at most 64 strings"),
+        ("'a', 'x', sender => ''", "a sender is"),
+    ] {
+        let error = server.try_sql(&url, &format!("SELECT hubbub_publish({arguments})")).unwrap_err();
+        assert!(error.contains(told), "{arguments}: {error}");
+    }
+    let mut eve = subscriber(&hub, "a.>");
+    server.sql(&url, "CREATE ROLE shop LOGIN");
+    let longest = "SELECT hubbub_publish(repeat('a.', 15) || repeat('b', 170), 'x')";
+    let publish = || server.try_sql(&url.replace("hubbub@", "shop@"), longest);
+    assert!(publish().unwrap_err().contains("permission denied"));
+    server.sql(&url, "GRANT EXECUTE ON FUNCTION hubbub_publish(text, text, jsonb, text) TO shop");
+    publish().unwrap();
+    assert_eq!(eve.event().get("from"), "shop");
+}

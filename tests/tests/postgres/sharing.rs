@@ -1,0 +1,71 @@
+//! What else is in the database outlives a server's disk: accounts, schedules and jobs.
+
+use crate::{insist, on, subscriber};
+use hubbub_tests::{hub, postgres, wait, Encoding, Hub};
+
+/// A server with an empty data folder.
+fn fresh(url: &str, name: &str) -> Hub {
+    on(url, hub::builder().name(name)).start()
+}
+
+#[test]
+fn a_new_server_knows_accounts_rules_and_what_was_revoked() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let first = fresh(&url, "alpha");
+    let mut admin = first.operator();
+    for line in ["account add root role=admin", "account add ann can=read-write=team.>", "deny everyone >"] {
+        admin.ask(line).ok();
+    }
+    let [good, revoked] = [0; 2].map(|_| admin.ask("token create ann").json().clone());
+    admin.ask(&format!("token delete {}", revoked["id"].as_str().unwrap())).ok();
+    first.kill();
+
+    let second = fresh(&url, "beta");
+    let [good, revoked] = [good, revoked].map(|token| format!("login {}", token["token"].as_str().unwrap()));
+    let mut ann = second.client(Encoding::Json);
+    assert_eq!(ann.ask("publish team.x hi").code(), "not-allowed");
+    ann.ask(&good).ok();
+    ann.ask("publish team.x hi").ok();
+    assert_eq!(ann.ask("publish ops hi").code(), "not-allowed");
+    assert_eq!(second.client(Encoding::Json).ask(&revoked).code(), "not-allowed");
+}
+
+#[test]
+fn another_server_publishes_what_is_due_on_one_that_is_gone() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let first = fresh(&url, "alpha");
+    first.named(Encoding::Json, "bob").ask("schedule ops 1h standup").ok();
+    first.kill();
+    server.wait_for(&url, "SELECT 1 FROM hubbub.server WHERE pg_try_advisory_lock(7411, number)");
+    // As if two hours had passed.
+    server.sql(&url, "UPDATE hubbub.schedule SET due_ms = due_ms - 7200000; UPDATE hubbub.server SET seen = seen - interval '2h'");
+    let second = fresh(&url, "beta");
+    let mut eve = subscriber(&second, "ops since=1h");
+    eve.set_patience(2 * wait::PATIENCE);
+    assert_eq!(eve.event().line, "[ops] bob: standup");
+    assert_eq!(fresh(&url, "alpha").client(Encoding::Json).ask("schedules").rows().len(), 0);
+}
+
+#[test]
+fn a_server_of_the_same_name_has_the_jobs_of_a_lost_one() {
+    let Some(server) = postgres::shared() else { return };
+    let (url, group) = (server.database(), "logs.shop group=workers ack=on");
+    let first = fresh(&url, "alpha");
+    drop(subscriber(&first, group));
+    server.wait_for(&url, "SELECT 1 FROM hubbub.queue");
+    insist(&mut first.client(Encoding::Json), "resize");
+    first.kill();
+    assert_eq!(subscriber(&fresh(&url, "alpha"), group).event().get("data"), "resize");
+}
+
+#[test]
+fn a_wrong_address_is_told_without_its_password() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.url("absent").replace('@', ":sesame@") + "?password=sesame";
+    let log = on(&url, hub::builder()).try_start().err().unwrap();
+    assert!(log.contains("does not exist") && !log.contains("sesame"), "{log}");
+    let checked = crate::moving::hubbubd(["check", "--store", &url]);
+    assert!(checked.ok().contains("hubbub:***@") && !checked.ok().contains("sesame"), "{checked:?}");
+}
