@@ -3,6 +3,7 @@
 
 use crate::peers::{Feature, Pair, Peer, Place, Role};
 use anyhow::{bail, ensure, Context, Result};
+use hubbub_tests::postgres::{self, Postgres};
 use rustix::fs::statfs;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use rustix::thread::{sched_getaffinity, sched_setaffinity, CpuSet};
@@ -30,6 +31,8 @@ const START_LIMIT: Duration = Duration::from_secs(20);
 pub struct Server {
     child: Child,
     dir: TempDir,
+    /// Its primary and the replica, if it has them.
+    database: Option<[Postgres; 2]>,
     /// Where it listens.
     pub addr: SocketAddr,
 }
@@ -108,6 +111,8 @@ impl Server {
         let port = free_port()?;
         let mut command = Command::new(program);
         (peer.configure)(&mut command, &Place { dir: dir.path(), port, certificate, pair })?;
+        let database = peer.features.contains(&Feature::Postgres).then(start_postgres).transpose()?;
+        command.envs(database.iter().map(|[primary, _]| ("HUBBUB_STORE", primary.url("postgres"))));
         let log = File::create(dir.path().join("log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // A child has the cores of the thread that starts it.
@@ -115,7 +120,7 @@ impl Server {
         let child = command.spawn().with_context(|| format!("cannot start {}", program.display()));
         pin(LOAD_CORE)?;
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut server = Server { child: child?, dir, addr };
+        let mut server = Server { child: child?, dir, database, addr };
         server.wait_until_it_listens().with_context(|| server.log_tail())?;
         Ok(server)
     }
@@ -152,6 +157,9 @@ impl Server {
 
     /// Bytes in its files.
     pub fn bytes_on_disk(&self) -> Result<u64> {
+        if let Some([primary, _]) = &self.database {
+            return Ok(primary.sql("postgres", "SELECT pg_table_size('hubbub.message')").parse()?);
+        }
         let (mut bytes, mut folders) = (0, vec![self.dir.path().to_owned()]);
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder)? {
@@ -183,6 +191,17 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// A primary and its synchronous replica, which may use both cores.
+fn start_postgres() -> Result<[Postgres; 2]> {
+    let mut both = CpuSet::new();
+    [SERVER_CORE, LOAD_CORE].into_iter().for_each(|core| both.set(core));
+    sched_setaffinity(None, &both)?;
+    let primary = Postgres::start(&[]).context("PostgreSQL is not installed")?;
+    let replica = primary.replica(&[]);
+    primary.await_replica();
+    Ok([primary, replica])
 }
 
 /// Seconds of processor time of a process: user and system.
@@ -236,6 +255,9 @@ impl Others {
 pub fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Kernel {
         return std::env::current_exe().map_err(|e| e.to_string());
+    }
+    if peer.features.contains(&Feature::Postgres) && !postgres::is_installed() {
+        return Err("PostgreSQL is not installed: apt install postgresql".to_owned());
     }
     if peer.role == Role::Hub {
         return build_hub(peer).map_err(|e| format!("{e:#}"));

@@ -10,6 +10,12 @@ use std::process::Command;
 pub const TEXT_PEER: Peer = peer("hubbub-text", "hubbubd, text", &Text);
 pub const JSON_PEER: Peer = peer("hubbub-json", "hubbubd, JSON", &Json { frames: false });
 pub const FRAME_PEER: Peer = peer("hubbub-frame", "hubbubd, frames", &Json { frames: true });
+pub const POSTGRES_PEER: Peer = Peer {
+    key: "hubbub-postgres",
+    title: "hubbubd, PostgreSQL",
+    features: &[Feature::Stores, Feature::Postgres],
+    ..JSON_PEER
+};
 
 const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Protocol) -> Peer {
     Peer {

@@ -50,6 +50,8 @@ pub enum Feature {
     Clusters,
     /// It answers a publish when the message is stored.
     Stores,
+    /// It stores them in PostgreSQL, with a synchronous replica.
+    Postgres,
     /// It passes messages on over TLS.
     Tls,
     /// It passes messages on as streams over HTTP.
@@ -105,6 +107,7 @@ pub const PEERS: &[Peer] = &[
     redis::PEER,
     mosquitto::PEER,
     kernel::PEER,
+    hubbub::POSTGRES_PEER,
     nats::SYNCED_PEER,
     redis::SYNCED_PEER,
     nats::WEAKER_PEER,
