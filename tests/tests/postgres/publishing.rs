@@ -45,7 +45,7 @@ fn a_message_of_an_application_is_heard_at_once() {
     let mut input = application.stdin();
     let mut took = [0; 41].map(|_| {
         let sent = Instant::now();
-        writeln!(input, "SELECT hubbub_publish('logs.orders', jsonb_build_object('id', 7));").unwrap();
+        writeln!(input, "SELECT hubbub_publish('logs.orders', json_build_object('id', 7));").unwrap();
         assert_eq!(reader.event().get("data"), &json!({"id": 7}));
         sent.elapsed()
     });

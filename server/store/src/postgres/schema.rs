@@ -198,8 +198,10 @@ AS $$ SELECT hubbub.publish(channel, message, false, headers, sender) $$;
 CREATE FUNCTION public.hubbub_publish(channel text, message jsonb, headers jsonb DEFAULT NULL, sender text DEFAULT NULL)
 RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$ SELECT hubbub.publish(channel, message::text, true, headers, sender) $$;
+CREATE FUNCTION public.hubbub_publish(channel text, message json, headers jsonb DEFAULT NULL, sender text DEFAULT NULL)
+RETURNS void LANGUAGE sql AS $$ SELECT public.hubbub_publish(channel, message::jsonb, headers, sender) $$;
 
--- Whoever may call them writes to every channel, under any name.
+-- Whoever may call them writes to every channel, under any name. The one for json needs the right for jsonb.
 REVOKE ALL ON FUNCTION hubbub.publish, public.hubbub_publish(text, text, jsonb, text),
     public.hubbub_publish(text, jsonb, jsonb, text) FROM PUBLIC;
 "#;
