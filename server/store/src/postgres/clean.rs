@@ -40,6 +40,19 @@ const DELETE: &str = "WITH old AS (
     UPDATE hubbub.channel SET messages = greatest(channel.messages - total.messages, 0),
         bytes = greatest(channel.bytes - total.bytes, 0) FROM total WHERE id = $1 RETURNING total.messages";
 
+/// Deletes the oldest messages of a recent channel that has too many, in the transaction that saves it.
+pub const TRIM: &str = "WITH old AS (
+        SELECT channel, place, server FROM (
+            SELECT channel, place, server, row_number() OVER newest AS count, sum(bytes) OVER newest AS total
+            FROM hubbub.message WHERE channel = $1 WINDOW newest AS (ORDER BY place DESC, server DESC)
+        ) AS every WHERE count > $2 OR total > $3
+    ), gone AS (
+        DELETE FROM hubbub.message USING old WHERE message.channel = old.channel AND message.place = old.place
+        AND message.server = old.server RETURNING message.bytes
+    )
+    UPDATE hubbub.channel SET messages = messages - gone.count, bytes = bytes - gone.total
+    FROM (SELECT count(*) AS count, coalesce(sum(bytes), 0)::bigint AS total FROM gone) AS gone WHERE id = $1";
+
 /// Does a part of it. Returns whether there is more to do.
 pub fn clean(connection: &mut Connection, server: i32, now_ms: i64, most: i64) -> Result<bool, Error> {
     connection.script("BEGIN; SET LOCAL synchronous_commit = off")?;

@@ -3,6 +3,8 @@
 //! Every wait has an end, so a server that hangs is like one that is gone. A connection that has failed once is not used
 //! again.
 
+#![allow(clippy::disallowed_types)] // it runs on the threads of the database, outside the runtime behind rt.rs
+
 use super::address::{Address, Host};
 use super::tls;
 use crate::{Error, Kind};

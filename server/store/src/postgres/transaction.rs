@@ -1,6 +1,7 @@
 //! One transaction in PostgreSQL. Beginning it locks the channels and reads what is needed of them. Until the commit, everything
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
+use super::clean::TRIM;
 use super::columns::{Counts, Descriptions, DoneJobs, Jobs, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
@@ -44,19 +45,6 @@ struct Collected {
     jobs: Jobs,
     done_jobs: DoneJobs,
 }
-
-/// Deletes the oldest messages of a recent channel that has too many.
-const TRIM: &str = "WITH old AS (
-        SELECT channel, place, server FROM (
-            SELECT channel, place, server, row_number() OVER newest AS count, sum(bytes) OVER newest AS total
-            FROM hubbub.message WHERE channel = $1 WINDOW newest AS (ORDER BY place DESC, server DESC)
-        ) AS every WHERE count > $2 OR total > $3
-    ), gone AS (
-        DELETE FROM hubbub.message USING old WHERE message.channel = old.channel AND message.place = old.place
-        AND message.server = old.server RETURNING message.bytes
-    )
-    UPDATE hubbub.channel SET messages = messages - gone.count, bytes = bytes - gone.total
-    FROM (SELECT count(*) AS count, coalesce(sum(bytes), 0)::bigint AS total FROM gone) AS gone WHERE id = $1";
 
 /// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
 const LOCK: &str =
