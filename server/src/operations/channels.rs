@@ -401,7 +401,7 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     let most = lists::remembered_of(&channel, limit, &call.server.hub);
     let look_up = (!is_whole).then(|| LookUp::Last { channel: channel.clone(), since, limit: most });
     // Events about a server are published and stored on that server only.
-    let is_about_all = !is_servers_own(&channel);
+    let is_about_all = !is_servers_own(&channel) && !super::durable::is_shared(&channel, &call.server.hub);
     let question = Question::History { channel, limit, since };
     gather(call, question, Box::new(move |_, _, _| Some(here.take())), is_about_all, look_up)
 }

@@ -242,7 +242,8 @@ pub fn ask(
         return finish(answers).map(Outcome::Reply);
     }
     let text = serde_json::to_string(question).map_err(|e| Refusal::new(Code::Internal, e.to_string()))?;
-    reply_later(asker, &text, to, question.deadline(), finish)
+    let is_for_database = to.servers.is_empty() && asker.server.hub.channels.order.origin().is_some();
+    reply_later(asker, &text, to, if is_for_database { DISK_DEADLINE } else { question.deadline() }, finish)
 }
 
 /// Asks this server's disk alone, and builds the reply from its answer. Call it only if there is a database.

@@ -189,8 +189,16 @@ impl Durable {
         Ok(found)
     }
 
+    /// The publisher, if it wants no echo and its messages may come from a shared database.
+    fn silent(&self, hub: &Hub) -> Option<&Arc<Client>> {
+        self.client.as_ref().filter(|_| !self.echo && hub.channels.order.origin().is_some())
+    }
+
     fn refuse(&self, refusal: &Refusal, hub: &Hub, batch: &mut Batch) {
         let Some(client) = &self.client else { return };
+        if self.silent(hub).is_some() {
+            self.channel.forget_no_echo(self.first_id);
+        }
         let mut acks = self.acks.iter().peekable();
         for n in 0..self.messages.len() {
             let id = acks.next_if(|ack| ack.n == n).and_then(|ack| ack.id.as_deref());
@@ -259,6 +267,9 @@ impl Job for Durable {
                 };
                 transaction.note_taken(name, &keys.stem, &taken, self.at.unix_ms())?;
             }
+        }
+        if let Some(client) = self.silent(hub).filter(|_| parts.iter().any(|part| !part.is_repeated)) {
+            self.channel.expect_no_echo(self.first_id, self.first_id.after(self.messages.len() - 1), client);
         }
         self.parts = parts;
         Ok(())
@@ -342,6 +353,13 @@ impl Job for Kept {
         }
         answered(&self.client, hub);
     }
+}
+
+/// Whether a shared database has all of a channel, so that no other server has to be asked.
+pub fn is_shared(name: &str, hub: &Hub) -> bool {
+    let has_rule = || hub.channels.history.rule(name).is_some();
+    hub.channels.order.origin().is_some()
+        && hub.channels.find(name).map_or_else(has_rule, |channel| channel.is_durable())
 }
 
 /// One of a client's commands waits no more.

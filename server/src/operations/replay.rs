@@ -10,6 +10,7 @@
 
 use super::channels::subscribed;
 use super::context::{Asker, Outcome, Result};
+use super::durable::is_shared;
 use crate::cluster::lists::{self, Listing};
 use crate::cluster::questions::Question;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo};
@@ -192,13 +193,8 @@ impl Replay {
     fn ask(&mut self, client: &Arc<Client>, asker: &mut Asker<'_>) -> Option<()> {
         let Asker { server, batch, .. } = asker;
         let patterns: Vec<Pattern> = self.new.iter().map(|new| new.pattern.clone()).collect();
-        let (is_looking, channels) = (self.is_looking(&server.hub), &server.hub.channels);
-        let is_durable = |pattern: &Pattern| {
-            let (name, has_rule) = (pattern.as_str(), channels.history.rule(pattern.as_str()).is_some());
-            !pattern.is_wild() && channels.find(name).map_or(has_rule, |channel| channel.is_durable())
-        };
-        // A shared database has all of a durable channel, whichever servers are gone.
-        let is_shared = channels.order.origin().is_some() && patterns.iter().all(is_durable);
+        let is_looking = self.is_looking(&server.hub);
+        let is_shared = patterns.iter().all(|one| !one.is_wild() && is_shared(one.as_str(), &server.hub));
         let everyone = server.cluster.everyone();
         let is_exact = is_shared && patterns.len() == 1 && self.numbered.since_in.is_some();
         if self.after == self.since && !self.is_time && !is_looking && !is_exact {

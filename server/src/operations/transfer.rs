@@ -32,7 +32,7 @@ pub(super) fn page(call: Call<'_>, channel: String, limit: usize) -> Result<Outc
         }
     };
     let patterns = vec![Pattern::parse(&channel)?];
-    let is_about_all = !is_servers_own(&channel);
+    let is_about_all = !is_servers_own(&channel) && !super::durable::is_shared(&channel, &call.server.hub);
     let mut here = None;
     in_parts(call, move |asker| {
         let (server, client) = (asker.server, asker.caller.client.clone());
@@ -50,6 +50,8 @@ pub(super) fn page(call: Call<'_>, channel: String, limit: usize) -> Result<Outc
             if page.messages.is_empty() && missing.is_empty() && !page.is_known {
                 return Err(no_such_channel(&channel));
             }
+            // The database may have the message of that id itself, from another server.
+            page.messages.retain(|message| message.id > Some(after));
             page.cut(limit, client.map_or(usize::MAX, |client| client.outbox.room()));
             let Page { messages, until, .. } = page;
             Ok(Reply::History(HistoryReply { messages, until, truncated: false, missing }))

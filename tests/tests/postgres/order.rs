@@ -108,6 +108,34 @@ fn a_subscriber_that_moves_under_load_goes_on_exactly_after_its_last_message() {
 }
 
 #[test]
+fn a_publisher_that_wants_no_echo_gets_none_from_the_database() {
+    let Some(server) = postgres::shared() else { return };
+    let cluster = cluster(&server.database());
+    thread::scope(|scope| {
+        for n in 0..6 {
+            let (mut client, name) = (cluster.client(n % 3, Encoding::Json), format!("p{n}"));
+            client.ask_object(json!({"op": "hello", "name": name, "echo": false})).ok();
+            client.ask("subscribe logs.shop").ok();
+            scope.spawn(move || {
+                (0..100).for_each(|_| drop(client.ask("publish logs.shop hello")));
+                assert!(client.events_so_far().iter().all(|event| event.json["from"] != *name));
+            });
+        }
+    });
+}
+
+#[test]
+fn a_page_begins_after_the_message_of_another_server() {
+    let Some(server) = postgres::shared() else { return };
+    let cluster = cluster(&server.database());
+    for (from, to) in [(0, 1), (1, 0)] {
+        let id = cluster.client(from, Encoding::Json).ask("publish logs.shop last").json()["id"].clone();
+        let page = json!({"op": "history", "channel": "logs.shop", "after": id});
+        assert_eq!(cluster.client(to, Encoding::Json).ask_object(page).json()["messages"], json!([]));
+    }
+}
+
+#[test]
 fn what_a_dead_server_has_accepted_is_in_the_history_of_the_others() {
     let Some(server) = postgres::shared() else { return };
     let mut cluster = cluster(&server.database());

@@ -22,8 +22,8 @@ pub(super) struct Ordered {
     /// How many messages were accepted here.
     accepted: u64,
     reading: Reading,
-    /// Publishers that want no echo of messages that are delivered later, and the numbers of those.
-    no_echo: Vec<(u64, u64, Arc<Client>)>,
+    /// Publishers that want no echo of messages that are not delivered yet, and the first and last ids of those.
+    no_echo: Vec<(MessageId, MessageId, Arc<Client>)>,
 }
 
 /// Whether the channel is read from the database.
@@ -47,6 +47,10 @@ enum Turn {
 }
 
 impl Ordered {
+    fn forget_delivered(&mut self) {
+        self.no_echo.retain(|(_, last, _)| last.place > self.end.place);
+    }
+
     fn turn(&self, first_seq: u64, messages: usize) -> Turn {
         let next = self.end.seq + 1;
         if first_seq + messages as u64 <= next {
@@ -90,6 +94,16 @@ impl Channel {
         self.ordered(&mut self.state.lock()).end = end;
     }
 
+    /// A publisher wants no echo of these messages. Call it before the commit: they may be read before its answer comes.
+    pub fn expect_no_echo(&self, first: MessageId, last: MessageId, client: &Arc<Client>) {
+        self.ordered(&mut self.state.lock()).no_echo.push((first, last, client.clone()));
+    }
+
+    /// The messages from this one on were refused.
+    pub fn forget_no_echo(&self, first: MessageId) {
+        self.ordered(&mut self.state.lock()).no_echo.retain(|(id, ..)| *id != first);
+    }
+
     fn ordered<'a>(&self, state: &'a mut State) -> &'a mut Ordered {
         // What is older was published before anybody here could ask for it.
         let place = || MessageId::place_at(self.created_ms - CLOCKS_DIFFER_MS);
@@ -123,12 +137,9 @@ impl Channel {
         match turn {
             Turn::Now(_) => ordered.end = last,
             Turn::Over => ordered.end = ordered.end.max(last),
-            Turn::Later => {
-                if let Some(client) = publisher.client.filter(|_| !publisher.echo) {
-                    ordered.no_echo.push((run.first_seq, last.seq, client.clone()));
-                }
-            }
+            Turn::Later => {}
         }
+        ordered.forget_delivered();
         let state = &mut *state;
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
         let exact = state.subscribers.as_deref();
@@ -223,10 +234,11 @@ impl Channel {
         };
         let run = rest(run, skipped);
         ordered.end = end(&run);
-        let is_of = |(first, last, _): &&(u64, u64, Arc<Client>)| (*first..=*last).contains(&run.first_seq);
+        let is_of = |(first, last, _): &&(MessageId, MessageId, Arc<Client>)| {
+            first.server == run.first_id.server && (*first..=*last).contains(&run.first_id)
+        };
         let silent = ordered.no_echo.iter().find(is_of).map(|(.., client)| client.clone());
-        let seq = ordered.end.seq;
-        ordered.no_echo.retain(|(_, last, _)| *last > seq);
+        ordered.forget_delivered();
         let looked_up = state.refresh_matched(&self.name, matcher);
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
         let publisher = Publisher {
