@@ -152,6 +152,7 @@ fn every_option_reports_errors_from_each_source() {
         ("max-subscriptions", "0"),
         ("max-channels", "many"),
         ("database", "sqlite"),
+        ("store", "mysql://hub:hush@db"),
         ("keep", "alerts"),
         ("history-messages", "1.5"),
         ("history-bytes", "lots"),
@@ -167,7 +168,11 @@ fn every_option_reports_errors_from_each_source() {
         let told = errors(&[&format!("--{name}={value}")], &[("HOME", "/h")]);
         assert_eq!(told.len(), 1, "{told:?}");
         // Secrets are never shown, not even invalid ones.
-        let shown = if name == "cluster-secret" { "a secret of 4 ".into() } else { format!("\"{value}\"") };
+        let shown = match name {
+            "cluster-secret" => "a secret of 4 ".into(),
+            "store" => "it must be like postgres://".into(),
+            _ => format!("\"{value}\""),
+        };
         assert!(told[0].starts_with(&format!("--{name}: {shown}")), "{told:?}");
         let because = told[0].split_once(": ").unwrap().1.to_owned();
 

@@ -92,7 +92,7 @@ fn nothing_is_acknowledged_that_the_replica_does_not_have() {
             }
             asking.join().unwrap()
         });
-        assert!(reply.refusal().1.contains("may be kept or not"), "{reply:?}");
+        assert_eq!(reply.code(), "storage");
     }
     receiver.resume();
     assert_eq!(insist(&mut bob, "second"), 2);

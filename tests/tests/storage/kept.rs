@@ -162,6 +162,8 @@ fn no_acknowledged_message_is_lost_however_often_the_server_is_killed(disk: &Dis
     let mut next = [0; PUBLISHERS];
     for _ in 0..kills() {
         let hub = start(disk);
+        let count = || acknowledged[0].lock().unwrap().len();
+        let before = count();
         thread::scope(|scope| {
             let publishers: Vec<_> = (0..PUBLISHERS)
                 .map(|n| {
@@ -169,6 +171,7 @@ fn no_acknowledged_message_is_lost_however_often_the_server_is_killed(disk: &Dis
                     scope.spawn(move || publish(hub, &format!("p{n}"), next, acknowledged))
                 })
                 .collect();
+            wait::within(wait::PATIENCE, || (count() > before).then_some(()));
             thread::sleep(Duration::from_millis(fastrand::u64(5..120)));
             hub.process().signal(rustix::process::Signal::KILL);
             publishers.into_iter().enumerate().for_each(|(n, thread)| next[n] = thread.join().unwrap());
