@@ -145,9 +145,14 @@ pub fn is_hubs_own(channel: &str) -> bool {
     channel.starts_with('$')
 }
 
-/// Whether a channel is for replies to one client. `_INBOX` is where the libraries of NATS expect them.
+/// Whether a channel is where the libraries of NATS expect replies. Each reply has another one, so they are not counted.
+pub fn is_for_replies(channel: &str) -> bool {
+    channel.starts_with("_INBOX.")
+}
+
+/// Whether a channel is in some client's inbox.
 pub fn is_inbox(channel: &str) -> bool {
-    channel.starts_with("$inbox.") || channel.starts_with("_INBOX.")
+    channel.starts_with("$inbox.") || is_for_replies(channel)
 }
 
 /// Whether a channel has the messages that a group could not do.

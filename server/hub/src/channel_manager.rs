@@ -16,7 +16,7 @@ use crate::remote::{self, Remote, RemoteShares, Share};
 use crate::time::Now;
 use dashmap::DashMap;
 use hubbub_shared::limits::{Limits, MAX_GROUPS};
-use hubbub_shared::names::{channel_str, is_dead, is_hubs_own, is_inbox, Pattern};
+use hubbub_shared::names::{channel_str, is_dead, is_for_replies, is_hubs_own, is_inbox, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -183,7 +183,7 @@ impl ChannelManager {
     /// The same for somebody who is about to publish so many messages. A channel below `_INBOX` is not added to the
     /// others for that: each reply has another one.
     pub fn open_for(&self, name: &str, messages: usize, now: Now) -> Result<Arc<Channel>, Refusal> {
-        if !is_inbox(name) || is_hubs_own(name) || self.by_name.contains_key(name) {
+        if !is_for_replies(name) || self.by_name.contains_key(name) {
             return self.open(name, now);
         }
         let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
