@@ -69,3 +69,22 @@ fn a_wrong_address_is_told_without_its_password() {
     let checked = crate::moving::hubbubd(["check", "--store", &url]);
     assert!(checked.ok().contains("hubbub:***@") && !checked.ok().contains("sesame"), "{checked:?}");
 }
+
+#[test]
+fn only_a_server_that_knows_that_a_channel_is_kept_can_end_that() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let [alpha, beta] = ["alpha", "beta"].map(|name| fresh(&url, name));
+    for (hub, line, rule) in [
+        (&alpha, "create o keep=1h", "t|3600000"),
+        (&beta, "create o hi", "t|3600000"),
+        (&alpha, "create o keep=none", "f|"),
+    ] {
+        hub.operator().ask(line).ok();
+        assert_eq!(
+            server.sql(&url, "SELECT kept, keep_ms FROM hubbub.channel WHERE name = 'o'"),
+            rule,
+            "{line}"
+        );
+    }
+}

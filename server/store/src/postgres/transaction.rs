@@ -6,7 +6,7 @@ use super::columns::{Counts, Descriptions, DoneJobs, Jobs, Keys, Messages, Wante
 use super::connection::{Connection, Values};
 use super::Session;
 use crate::{Adds, Channel, Durability, Error, Kind, Payload, Queue, Record, Schedule, Taken, Transaction};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use tokio_postgres::Row;
 
@@ -16,6 +16,7 @@ pub struct PostgresTransaction<'a> {
     server: i32,
     /// The numbers of origins in the database.
     origins: &'a mut HashMap<Box<str>, i32>,
+    kept: &'a mut HashSet<i64>,
     channels: HashMap<Box<str>, Known>,
     taken: HashMap<(Box<str>, Box<str>), Vec<Taken>>,
     new: Collected,
@@ -59,7 +60,7 @@ const ON_DISK: &str = "SELECT set_config('synchronous_commit', 'on', true)
 
 impl<'a> PostgresTransaction<'a> {
     pub fn begin(
-        Session { connection, origins }: &'a mut Session,
+        Session { connection, origins, kept }: &'a mut Session,
         server: i32,
         durability: Durability,
         adds: &[Adds],
@@ -68,6 +69,7 @@ impl<'a> PostgresTransaction<'a> {
             connection,
             server,
             origins,
+            kept,
             channels: HashMap::new(),
             taken: HashMap::new(),
             new: Collected::default(),
@@ -284,6 +286,7 @@ impl Transaction for PostgresTransaction<'_> {
         self.count(name, last_seq, published, created_ms)?;
         let id = self.channel(name)?.id;
         let limit = |limit: Option<u64>| limit.map(|limit| limit.min(i64::MAX as u64 >> 14) as i64);
+        self.kept.extend(keep.map(|_| id));
         self.new.descriptions.push(
             id,
             created_ms,
@@ -292,7 +295,8 @@ impl Transaction for PostgresTransaction<'_> {
             topic.map(|topic| topic.text.replace('\0', "\u{fffd}")),
             topic.map(|topic| topic.by.to_owned()),
             topic.map(|topic| topic.at_ms),
-            keep.is_some(),
+            // Only a server that knew of the rule ends it.
+            self.kept.contains(&id).then_some(keep.is_some()),
             limit(keep.and_then(|keep| keep.ms)),
             limit(keep.and_then(|keep| keep.bytes)),
             deleted_ms,
