@@ -10,6 +10,7 @@ use hubbub_hub::{Batch, Channel, Hub, Item, Now, Run, Stamp};
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::{Error, Page, Promise, Record, Watch};
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::Arc;
 use std::thread;
@@ -88,13 +89,8 @@ fn item<'a>(record: &Record<'a>) -> Item<'a> {
 
 /// Starts the thread that hears of what others have written. It ends when the server drains.
 pub fn watch(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
-    let mut watcher = Watcher {
-        watch,
-        store: store.clone(),
-        hub: hub.clone(),
-        looked_ms: Now::read().unix_ms,
-        taking: None,
-    };
+    let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), taking: None };
+    hub.channels.order.looked_ms.store(Now::read().unix_ms, Ordering::Relaxed);
     // The first client may ask for the promise.
     watcher.look();
     thread::Builder::new().name("watch".to_owned()).spawn(|| watcher.run()).map(drop)
@@ -104,8 +100,6 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
-    /// When it last saw everything, in milliseconds since 1970.
-    looked_ms: i64,
     /// Tells when the writer has taken the messages of applications.
     taking: Option<Receiver<bool>>,
 }
@@ -150,7 +144,8 @@ impl Watcher {
 
     /// Finds out how far the channels are, and what the database promises.
     fn look(&mut self) {
-        let (now, since) = (Now::read(), MessageId::before(self.looked_ms - LOOK_BACK_MS));
+        let looked_ms = &self.hub.channels.order.looked_ms;
+        let (now, since) = (Now::read(), MessageId::before(looked_ms.load(Ordering::Relaxed) - LOOK_BACK_MS));
         let found = self.watch.ends(since.place, &mut |name, last| {
             // The database may not know yet that the channel was deleted.
             if self
@@ -164,7 +159,7 @@ impl Watcher {
         });
         let promise = found.and_then(|()| self.watch.promise()).unwrap_or(Promise::Unavailable);
         if !matches!(promise, Promise::Unavailable | Promise::NoReplica) {
-            self.looked_ms = now.unix_ms;
+            looked_ms.store(now.unix_ms, Ordering::Relaxed);
         }
         self.store.note_promise(promise);
     }

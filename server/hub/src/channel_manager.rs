@@ -161,6 +161,7 @@ impl ChannelManager {
             let is_on_disk = self.history.is_saved();
             let channel = Channel::new(name, now.unix_ms, base, 0, is_on_disk, has_rule);
             channel.set_remote(remote);
+            self.order.start_of(&channel.name, now.unix_ms).into_iter().for_each(|end| channel.begin_at(end));
             Arc::new(channel)
         });
         let channel = entry.clone();
@@ -291,6 +292,9 @@ impl ChannelManager {
 
     /// Somebody says how far a channel is whose messages all servers number together.
     pub fn hear_of(&self, name: &str, last: End, now: Now) {
+        if self.order.start_of(name, now.unix_ms).is_some_and(|end| end.seq >= last.seq) {
+            return;
+        }
         // If there is no room for it, nobody here can listen either.
         if let Ok(channel) = self.open(name, now) {
             channel.hear_of(last, &self.matcher, &self.order);
@@ -610,6 +614,7 @@ impl ChannelManager {
     }
 
     fn remove(&self, channel: &Arc<Channel>) {
+        channel.known_end().into_iter().for_each(|end| self.order.note_removed(&channel.name, end));
         self.by_name.remove_if(&channel.name, |_, c| Arc::ptr_eq(c, channel));
         let mut in_order = self.in_order.lock();
         if in_order.get(&channel.name).is_some_and(|c| Arc::ptr_eq(c, channel)) {

@@ -88,3 +88,33 @@ fn only_a_server_that_knows_that_a_channel_is_kept_can_end_that() {
         );
     }
 }
+
+#[test]
+fn a_server_that_was_away_delivers_a_new_channel_from_its_first_message() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let [alpha, beta] = ["alpha", "beta"].map(|name| fresh(&url, name));
+    let mut reader = subscriber(&beta, "logs.>");
+    beta.process().pause();
+    insist(&mut alpha.client(Encoding::Json), "first");
+    server.wait_for(
+        &url,
+        "SELECT 1 FROM hubbub.history WHERE message = 'first' AND time < now() - interval '6s'",
+    );
+    beta.process().signal(rustix::process::Signal::CONT);
+    assert_eq!(reader.event().get("data"), "first");
+}
+
+#[test]
+fn channels_that_leave_the_memory_do_not_repeat_their_messages() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let (alpha, beta) =
+        (fresh(&url, "alpha"), on(&url, hub::builder().name("beta")).args(["--max-channels", "20"]).start());
+    let (mut writer, mut reader) = (alpha.client(Encoding::Json), subscriber(&beta, "logs.>"));
+    (0..40).for_each(|n| drop(writer.ask(&format!("publish logs.{n} x"))));
+    let heard: std::collections::BTreeSet<String> = (0..40).map(|_| reader.event().line).collect();
+    assert_eq!(heard.len(), 40);
+    insist(&mut writer, "last");
+    assert_eq!(reader.event().get("data"), "last");
+}

@@ -12,9 +12,6 @@ use hubbub_shared::message_id::MessageId;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// The clocks of servers differ by less than this, it is hoped. A guess.
-const CLOCKS_DIFFER_MS: i64 = 5_000;
-
 /// What this server knows of the order.
 pub(super) struct Ordered {
     /// Everything up to here was delivered to the subscribers here, or there were none.
@@ -89,6 +86,11 @@ impl Channel {
         self.ordered(&mut self.state.lock()).end
     }
 
+    /// The same if anything is known of its order.
+    pub(crate) fn known_end(&self) -> Option<End> {
+        self.state.lock().ordered.as_ref().map(|ordered| ordered.end)
+    }
+
     /// The database has this much of the channel, and nobody here wants to hear it again.
     pub fn begin_at(&self, end: End) {
         self.ordered(&mut self.state.lock()).end = end;
@@ -106,9 +108,8 @@ impl Channel {
 
     fn ordered<'a>(&self, state: &'a mut State) -> &'a mut Ordered {
         // What is older was published before anybody here could ask for it.
-        let place = || MessageId::place_at(self.created_ms - CLOCKS_DIFFER_MS);
         state.ordered.get_or_insert_with(|| {
-            let end = End { seq: 0, place: place() };
+            let end = End::before(self.created_ms);
             Box::new(Ordered { end, accepted: 0, reading: Reading::No, no_echo: Vec::new() })
         })
     }
@@ -225,6 +226,10 @@ impl Channel {
     /// Delivers a run that was read from the database, in its order. There is nothing before it that is not delivered.
     pub(crate) fn catch_up(&self, run: &Run<'_>, matcher: &Matcher, batch: &mut Batch) -> u64 {
         let mut state = self.state.lock();
+        if state.dead {
+            // The next look at the database brings it back.
+            return 0;
+        }
         let ordered = self.ordered(&mut state);
         let skipped = match ordered.turn(run.first_seq, run.items.len()) {
             Turn::Over => return 0,
@@ -256,7 +261,7 @@ impl Channel {
         let mut state = self.state.lock();
         let ordered = self.ordered(&mut state);
         let is_again = std::mem::replace(&mut ordered.reading, Reading::No) == Reading::Again;
-        if is_again || has_more {
+        if (is_again || has_more) && !state.dead {
             self.read_on(&mut state, order);
         }
     }
