@@ -37,6 +37,10 @@ pub fn migrate_from(store: &Address, folder: &Path, name: &str, out: &mut impl W
     if channels == 0 {
         bail!("no hub has kept anything in {store}: is this the right database?");
     }
+    if shared.watch()?.map(|mut watch| watch.incoming(1)).transpose()?.is_some_and(|names| !names.is_empty())
+    {
+        bail!("messages of hubbub_publish wait in {store}: stop the applications, and run a server until hubbub.incoming is empty");
+    }
     let cannot = || format!("cannot write in {}", folder.display());
     // It is there if the last try was cut off.
     let _ = fs::remove_dir_all(&new);
@@ -83,6 +87,6 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
         copied.context("the copy is not complete, and may be repeated")?;
     Ok(format!(
         "copied messages ({messages}), channels ({channels}), schedules ({schedules}), jobs ({jobs}), \
-         and accounts, tokens and rules ({access})"
+         and accounts, rules and other records ({access})"
     ))
 }

@@ -2,6 +2,7 @@
 //! target has already is not added again, so a copy that was cut off can be repeated.
 
 use crate::{Adds, Channel, Database, Durability, Error, Queue, Reader, Record};
+use hubbub_shared::names::Pattern;
 
 /// Messages or jobs in one transaction, and their bytes. A guess: hubs that share the target wait some 50 ms for it.
 const PAGE: usize = 5_000;
@@ -18,7 +19,7 @@ pub struct Copied {
     pub schedules: u64,
     /// What groups still have to do.
     pub jobs: u64,
-    /// Accounts, tokens and rules.
+    /// Accounts, tokens and rules, and what protocols store.
     pub access: u64,
 }
 
@@ -41,7 +42,12 @@ pub fn copy(
         last = Some(adds(channel.name));
         attempt(&mut || copying.channel(&channel, &mut |done| progress(done, total.max(done))));
     })?;
-    lists.queues(&mut |queue, _| attempt(&mut || copying.queue(&queue)))?;
+    lists.queues(&mut |queue, _| {
+        attempt(&mut || {
+            let seen = if from.origin().is_some() { copying.seen_of_all(&queue)? } else { queue.seen };
+            copying.queue(&Queue { seen, ..queue })
+        });
+    })?;
     let Copying { to, mut copied, .. } = copying;
     // With a channel, this writes something in any case, and takes all before it to the disks.
     let mut transaction = to.begin(Durability::Disk, last.as_slice())?;
@@ -97,6 +103,25 @@ impl Copying<'_> {
         }
         self.copied.channels += 1;
         Ok(())
+    }
+
+    /// How far a queue is among the messages of all servers. Those of the others were their jobs.
+    fn seen_of_all(&self, queue: &Queue<'_>) -> Result<u64, Error> {
+        let (Ok(pattern), mut seen) = (Pattern::parse(queue.pattern), queue.seen) else {
+            return Ok(queue.seen);
+        };
+        loop {
+            let page = self.reader.replay(seen, None, &mut |name| pattern.matches(name), PAGE, PAGE_BYTES)?;
+            for (_, record) in page.iter() {
+                if record.server.is_none() {
+                    return Ok(record.place - 1);
+                }
+                seen = record.place;
+            }
+            if !page.has_more() {
+                return Ok(seen);
+            }
+        }
     }
 
     fn queue(&mut self, queue: &Queue<'_>) -> Result<(), Error> {

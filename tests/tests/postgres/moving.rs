@@ -67,6 +67,9 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     let beta = on(&url, hub::builder().name("beta")).start();
     assert_eq!(insist(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
     assert_eq!(insist(&mut beta.client(Encoding::Json), "of beta"), 5_102);
+    let reports = "logs.reports group=mailers ack=on";
+    drop(subscriber(&hub, reports));
+    beta.operator().ask("publish logs.reports for the workers of beta").ok();
     let before = contents(&hub);
     stop(beta);
     stop(hub);
@@ -81,5 +84,7 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     assert!(contents(&hub) == before, "something has changed on the way back");
     assert_eq!(insist(&mut hub.client(Encoding::Json), "at home"), 5_103);
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
+    hub.operator().ask("publish logs.reports new").ok();
+    assert_eq!(subscriber(&hub, reports).event().get("data"), "new");
     hub.client(Encoding::Json).ask(&login).ok();
 }
