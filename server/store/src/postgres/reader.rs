@@ -249,11 +249,15 @@ impl Reader for PostgresReader {
         most: usize,
         bytes: usize,
     ) -> Result<(Vec<Job>, bool), Error> {
-        let select = "SELECT place, attempt, message FROM hubbub.job JOIN hubbub.queue ON queue.id = queue
+        let select = "SELECT place, attempt,
+                CASE WHEN sum(octet_length(message)) OVER (ORDER BY place) - octet_length(message) < $6 THEN message END
+            FROM hubbub.job JOIN hubbub.queue ON queue.id = queue
             WHERE server = $1 AND group_name = $2 AND pattern = $3 AND place > $4 ORDER BY place LIMIT $5";
         let most = most.min(MAX_ROWS);
-        let rows =
-            self.rows(select, &[&self.server, &group, &pattern, &signed(after), &(most as i64 + 1)])?;
+        let rows = self.rows(
+            select,
+            &[&self.server, &group, &pattern, &signed(after), &(most as i64 + 1), &signed(bytes as u64)],
+        )?;
         let (mut jobs, mut total) = (Vec::new(), 0);
         for row in &rows {
             if jobs.len() >= most || total >= bytes {
