@@ -64,7 +64,9 @@ impl Watch for PostgresWatch {
         // Without the role pg_monitor, the states are null. A commit waits for the right replica all the same.
         let select = "SELECT current_setting('synchronous_standby_names') <> '',
                 count(*) FILTER (WHERE coalesce(sync_state, 'sync') IN ('sync', 'quorum')) > 0, count(*) > 0
-            FROM pg_stat_replication WHERE coalesce(state = 'streaming', application_name <> 'pg_basebackup')";
+            FROM pg_stat_replication WHERE coalesce(state = 'streaming', application_name <> 'pg_basebackup')
+                AND application_name <> 'pg_receivewal'
+                AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = pid AND slot_type = 'logical')";
         let row = self.connection()?.one(select, &[])?;
         let (is_awaited, has_awaited, has_any) = (row.get(0), row.get(1), row.get(2));
         Ok(match is_awaited {
