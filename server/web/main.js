@@ -25,7 +25,8 @@ const RESERVED = ["v1", "static", "file", "metrics", "openapi.json"]; // paths t
 /** A part of an address as text; nothing if somebody has mangled it. */
 function decode(part) {
   try {
-    return decodeURIComponent(part);
+    // Channels have dots of MQTT, spaces and letters beyond ASCII in percent-encoding too.
+    return decodeURIComponent(part.replace(/%(?=2E|20|[89A-F])/g, "%25"));
   } catch {
     return "";
   }
