@@ -289,6 +289,7 @@ fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), &'static str> {
             }
             BODY | WILD => return Err("* and > are wildcards only as whole tokens"),
             DOLLAR => return Err("$ is allowed only at the start of the hub's own channels"),
+            _ if name.ends_with("/#") => return Err("that is how MQTT writes it; a/+/# is a.*.> here"),
             _ => return Err("a channel name is tokens of A-Z a-z 0-9 _ - + = @ : / ~ % separated by dots"),
         }
     }

@@ -342,10 +342,13 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         return Err(Refusal::new(Code::BadChannel, "channels that start with $ have rules of their own"));
     }
     let key = records::rule(&who, &subject.to_string());
-    let said = match access {
+    let mut said = match access {
         Some(access) => format!("{who} has {access} on {subject}"),
         None => format!("{who} has no rule of its own for {subject}"),
     };
+    if access.is_some() && subject.pattern.contains('/') {
+        said += "; this covers no MQTT topic with a slash, since a/+/# is a.*.> here";
+    }
     decide(call.asker(), vec![(key, access.map(Entry::Rule))], Reply::Done(Done { said }))
 }
 
