@@ -9,7 +9,7 @@ use crate::cluster::discovery::{Registered, RunDir};
 use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ANYWHERE};
 use crate::cluster::ServerManager;
 use crate::config::{Choice, Config, Tls, PID_FILE};
-use crate::control::{note_store, port_holder, PidFile, Serving};
+use crate::control::{note_store, port_holder, warn_of_other_store, PidFile, Serving};
 use crate::net;
 use crate::net::listener::Listener;
 use crate::services::Services;
@@ -87,6 +87,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         None if config.database => open_database(&data_dir, now)?,
         None => None,
     };
+    warn_of_other_store(&data_dir, config.store.as_ref());
     note_store(&data_dir, config.store.as_ref());
 
     let held = RefCell::new(sockets);

@@ -26,6 +26,20 @@ pub fn note_store(folder: &Path, store: Option<&Address>) {
     };
 }
 
+/// Warns if a server starts with another store than the one that has its data.
+pub fn warn_of_other_store(folder: &Path, store: Option<&Address>) {
+    match (std::fs::read_to_string(folder.join(STORE_FILE)), store) {
+        (Ok(last), None) => log::warn!(
+            "the data of this server is in {}: start it with --store, or see hubbubd migrate",
+            last.trim()
+        ),
+        (Err(_), Some(_)) if folder.join("hubbub.db").exists() => {
+            log::warn!("the messages and accounts in hubbub.db are not used with --store: hubbubd migrate moves them");
+        }
+        _ => {}
+    }
+}
+
 /// Reads the whole database, prints what is in it and what is wrong with it, and returns the exit code.
 pub fn check_database(wanted: &Finding, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
     let folder = with_file(wanted)?;

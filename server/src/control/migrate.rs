@@ -23,7 +23,8 @@ pub fn migrate_to(store: &Address, folder: &Path, name: &str, out: &mut impl Wri
     }
     let shared = Postgres::open(store.clone(), name, Some(file.server()));
     let copied = copy(&file, &mut shared.with_context(|| format!("cannot open {store}"))?)?;
-    writeln!(out, "{copied} to {store}\nstart the server with: --name {name} --store {store}")?;
+    note_store(folder, Some(store));
+    writeln!(out, "{copied} to {store}\nadd to the options of the server: --name {name} --store {store}")?;
     Ok(())
 }
 

@@ -62,6 +62,7 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     assert_eq!(server.sql(&url, "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"), "5100");
 
     let hub = on(&url, alpha()).start();
+    assert!(!hub.log().contains("hubbubd migrate"));
     assert!(contents(&hub) == before, "something has changed on the way there");
     assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_dump"));
     let beta = on(&url, hub::builder().name("beta")).start();
