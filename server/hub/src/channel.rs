@@ -205,10 +205,12 @@ impl Channel {
             once: publisher.once,
             is_ordered: false,
         };
-        let mut fan_out = FanOut::new(&run, publisher, None, batch);
-        let served = fan_out.local(state.subscribers.as_deref(), nodes);
-        let mut receivers = fan_out.receivers;
-        let mut groups = fan_out.groups;
+        let (mut served, mut receivers, mut groups) = (None, 0, 0);
+        if state.subscribers.is_some() || !nodes.is_empty() {
+            let mut fan_out = FanOut::new(&run, publisher, None, batch);
+            served = fan_out.local(state.subscribers.as_deref(), nodes);
+            (receivers, groups) = (fan_out.receivers, fan_out.groups);
+        }
         if publisher.reach == Reach::Cluster && (state.remote.is_some() || !nodes.is_empty()) {
             let exact = state.remote.iter().flat_map(|shares| shares.iter());
             let wild: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();

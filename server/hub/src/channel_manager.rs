@@ -19,6 +19,7 @@ use hubbub_shared::limits::{Limits, MAX_GROUPS};
 use hubbub_shared::names::{channel_str, is_dead, is_for_replies, is_hubs_own, is_inbox, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -238,7 +239,7 @@ impl ChannelManager {
         origin: &str,
         batch: &mut Batch,
     ) -> Result<Published, Refusal> {
-        let mut channel = channel.clone();
+        let mut channel = Cow::Borrowed(channel);
         if let (Some(committed), Some(origin)) = (publisher.committed, self.order.origin()) {
             let run = Run {
                 channel: &channel.name.clone(),
@@ -258,7 +259,7 @@ impl ChannelManager {
                         self.history.note_changed(&channel);
                         return Ok(published);
                     }
-                    Err(Dead) => channel = self.reopen(&channel, batch.now)?,
+                    Err(Dead) => channel = Cow::Owned(self.reopen(&channel, batch.now)?),
                 }
             }
         }
@@ -270,7 +271,7 @@ impl ChannelManager {
                     }
                     return Ok(published);
                 }
-                Err(Dead) => channel = self.reopen(&channel, batch.now)?,
+                Err(Dead) => channel = Cow::Owned(self.reopen(&channel, batch.now)?),
             }
         }
     }
