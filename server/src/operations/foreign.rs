@@ -12,7 +12,6 @@ use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
-use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -71,10 +70,13 @@ impl<'b> Run<'b> {
     ) -> Result<Option<Published>> {
         let grant = self.grant.as_ref().expect("a run with messages has begun");
         self.most = 0;
-        let items: SmallVec<[Item<'_>; 1]> = self.drafts.iter().map(Draft::item).collect();
+        let items: &[Item<'_>] = match &self.drafts[..] {
+            [only] => &[only.item()],
+            all => &all.iter().map(Draft::item).collect::<Vec<_>>(),
+        };
         let is_inside = |draft: &Draft<'_>| matches!(draft.payload, Cow::Borrowed(_));
         let received = self.received.filter(|_| self.drafts.iter().all(is_inside));
-        server.publish(caller, grant, Messages { items: &items, echo, received }, Vec::new, batch)
+        server.publish(caller, grant, Messages { items, echo, received }, Vec::new, batch)
     }
 }
 

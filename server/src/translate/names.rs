@@ -93,6 +93,9 @@ impl Naming {
     /// Appends the name of a channel.
     #[inline]
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
+        if self.separator == b'.' && !channel.as_bytes().contains(&b'%') {
+            return out.extend_from_slice(channel.as_bytes());
+        }
         if channel.bytes().any(|byte| matches!(byte, b'%' | b'/' | b'+')) {
             return out.extend_from_slice(self.name(channel).as_bytes());
         }

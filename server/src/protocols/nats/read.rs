@@ -40,6 +40,30 @@ pub struct Publish<'a> {
 /// cannot be found. Errors begin with nats-server's words, because libraries look for them.
 #[inline]
 pub fn read(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, &'static str> {
+    match read_plain(bytes, max_payload) {
+        None => read_any(bytes, max_payload),
+        found => Ok(found),
+    }
+}
+
+/// The same for a complete `PUB` without a reply, as libraries write it. This takes half as long.
+#[inline]
+fn read_plain(bytes: &[u8], max_payload: usize) -> Option<(Op<'_>, usize)> {
+    let line = bytes.strip_prefix(b"PUB ")?;
+    let (subject, rest) = line
+        .split_at(line.iter().position(|byte| *byte <= b' ').filter(|at| (1..MAX_LINE / 2).contains(at))?);
+    let (mut rest, mut length) = (rest.strip_prefix(b" ")?, 0);
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        length = Some(10 * length + usize::from(digit - b'0'))
+            .filter(|length| (1..=max_payload).contains(length))?;
+        rest = after;
+    }
+    let (payload, rest) = rest.strip_prefix(b"\r\n").filter(|_| length > 0)?.split_at_checked(length)?;
+    let publish = Publish { subject: std::str::from_utf8(subject).ok()?, reply: None, headers: &[], payload };
+    Some((Op::Publish(publish), bytes.len() - rest.strip_prefix(b"\r\n")?.len()))
+}
+
+fn read_any(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, &'static str> {
     let Some(end) = memchr::memchr(b'\n', &bytes[..bytes.len().min(MAX_LINE)]) else {
         return if bytes.len() < MAX_LINE { Ok(None) } else { Err("Maximum Control Line Exceeded") };
     };
@@ -123,6 +147,11 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #[test]
+        fn the_short_way_reads_the_same(text in "PUB [aü\t]{0,2} [0-2]{0,2}\r\nx{0,2}\r\n") {
+            prop_assert_eq!(read(text.as_bytes(), 3), read_any(text.as_bytes(), 3));
+        }
+
         #[test]
         fn an_operation_does_not_depend_on_how_its_bytes_arrive(
             text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|ü)( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"

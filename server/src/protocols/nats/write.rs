@@ -8,6 +8,11 @@ use hubbub_shared::refusal::{Code, Refusal};
 /// Appends a message. A client that does not know headers gets none.
 #[inline]
 pub fn push_message(message: &MessageRef<'_>, sid: &str, takes_headers: bool, out: &mut Vec<u8>) {
+    if let (Payload::Text(text), None) = (message.payload, message.headers) {
+        push_head(|out| push_address(message, sid, out), "", text.len(), out);
+        out.extend_from_slice(text.as_bytes());
+        return out.extend_from_slice(b"\r\n");
+    }
     let (mut status, mut lines) = (String::new(), String::new());
     let payload = unpack(message.payload, message.headers, |name, value| match publishers_name(name) {
         _ if !takes_headers => {}
