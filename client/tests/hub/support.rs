@@ -57,10 +57,7 @@ impl Hub {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let addr = listener.addr().unwrap();
         server.cluster.serves_at(addr, None);
-        let port = Arc::new(protocols::client_port(
-            &server,
-            &protocols::site(&server, &Web::default(), Path::new("")),
-        ));
+        let port = Arc::new(protocols::Protocols::new(&server, &Web::default(), Path::new("")).client_port());
         let accepting = Some(task::spawn(listener.run(port, writer.clone())));
         Hub { addr: addr.to_string(), server, writer, accepting }
     }
