@@ -197,8 +197,10 @@ async fn with_async_nats(certificate: String, url: String, say: impl Fn(&str)) {
     );
     say("wrong password");
     let (tell, mut events) = futures::channel::mpsc::unbounded();
-    let options = login("correct-horse")
-        .event_callback(move |event| std::future::ready(tell.unbounded_send(event).unwrap_or_default()));
+    let options = login("correct-horse").event_callback(move |event| {
+        let _ = tell.unbounded_send(event);
+        async {}
+    });
     let client = options.connect(&url).await.unwrap();
     client.publish("secret", "".into()).await.unwrap();
     while !events.next().await.unwrap().to_string().contains("secret") {}
