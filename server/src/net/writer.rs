@@ -77,8 +77,8 @@ struct State {
 /// The turn at whose end a batch is written.
 #[must_use]
 pub struct Turn {
-    /// Its number, and in which of the queues it is.
-    at: Option<(usize, u64)>,
+    /// Whether it is in the second queue, and its number.
+    at: Option<(bool, u64)>,
     /// Whether the batch has filled a queue more than half.
     pub pressed: bool,
 }
@@ -136,11 +136,11 @@ impl Writer {
         }
         let [at_end, _] = &self.queues;
         let turn = at_end.add(dirty, bytes, since, true);
-        let (queue, turn) = match turn {
-            Ok(turn) => (0, turn),
-            Err(dirty) => (1, self.queues[1].add(dirty, bytes, since, false).unwrap_or_default()),
+        let (is_second, turn) = match turn {
+            Ok(turn) => (false, turn),
+            Err(dirty) => (true, self.queues[1].add(dirty, bytes, since, false).unwrap_or_default()),
         };
-        Turn { at: Some((queue, turn)), pressed }
+        Turn { at: Some((is_second, turn)), pressed }
     }
 
     /// The same, and waits until the batch is written.
@@ -242,8 +242,8 @@ impl Queue {
 impl Turn {
     /// Waits until the turn is written. This limits publishers to the speed of the writer.
     pub async fn written(self, writer: &Writer) {
-        if let Some((queue, turn)) = self.at {
-            poll_fn(|context| writer.queues[queue].poll_written(turn, context)).await;
+        if let Some((is_second, turn)) = self.at {
+            poll_fn(|context| writer.queues[usize::from(is_second)].poll_written(turn, context)).await;
         }
     }
 }
