@@ -198,6 +198,10 @@ fn every_first_byte_gets_an_answer_or_a_refusal_in_its_encoding() {
                 let code = if byte == 0 { "bad-json" } else { "too-large" };
                 assert!(answer.contains(code), "{byte}: {answer}");
             }
+            0x10 => {
+                socket.send(b"\x10\x07\0\x04MQTT\x09");
+                assert_eq!(socket.rest(), [0x20, 2, 0, 1], "MQTT has no version 9");
+            }
             b'{' => {
                 socket.send("{\n");
                 assert!(socket.must_line().starts_with(r#"{"re":null,"error":{"code":"bad-json""#));
