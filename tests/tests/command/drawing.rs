@@ -59,6 +59,11 @@ fn rows_that_are_drawn_over_leave_nothing_behind() {
     let terminal = narrow(25, &[&["legacy", "fleet", "demo", "--runtime", "60"], &place[..]].concat());
     terminal.waits("three rows", |screen| (bars(screen) == 3).then_some(()));
     draws(&terminal, 10, 3);
+    // Ctrl-C makes the system drop output that is not read yet, so it must not come in the middle of a drawing.
+    terminal.waits("the cursor before the rows", |screen| {
+        let below = screen.rows(0, 25).skip(screen.cursor_position().0.into());
+        (below.filter(|row| row.contains("[#") || row.contains("[.")).count() == 3).then_some(())
+    });
     terminal.presses("ctrl-c");
     assert_eq!(terminal.exit_code(), 130, "{}", terminal.screen());
     assert_eq!(terminal.look(bars), 0, "{}", terminal.screen());
