@@ -1,0 +1,3 @@
+//! Regression tests for the guarantees in SECURITY.md and for data loss, with one module per class of defect.
+
+#![allow(clippy::unwrap_used)]
