@@ -3,10 +3,9 @@
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 
-use rustix::net::{bind, getsockname, socket, AddressFamily, SocketType};
+use hubbub_testkit::port;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
 use std::process::{Command, Output};
 use std::sync::LazyLock;
 
@@ -32,17 +31,6 @@ fn says(answer: impl Into<Vec<u8>>) -> SocketAddr {
         let _ = client.read(&mut asked);
         let _ = client.write_all(&answer);
     })
-}
-
-/// A port where nobody listens, ever: it is held for as long as this process lives.
-fn nobody() -> SocketAddr {
-    static HELD: LazyLock<(OwnedFd, SocketAddr)> = LazyLock::new(|| {
-        let held = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
-        bind(&held, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let addr = getsockname(&held).unwrap().try_into().unwrap();
-        (held, addr)
-    });
-    HELD.1
 }
 
 fn run(addr: SocketAddr, words: &str) -> Output {
@@ -154,7 +142,7 @@ fn blob_tells_what_is_no_answer() {
     assert!(told.contains("no JSON"), "{told}");
     let told = failed(says(""), "blob factor 75", 3);
     assert!(told.contains("without an answer"), "{told}");
-    let closed = nobody();
+    let closed = port::reserve();
     let told = failed(closed, "blob factor 75", 3);
     assert!(told.contains(&closed.to_string()), "{told}");
     let silent = server(|mut client| drop(client.read_to_end(&mut Vec::new())));
@@ -215,8 +203,10 @@ fn busy_fails_with_what_failed() {
     });
     let told = failed(wrong, "blob busy --clients 2", 1);
     assert!(told.contains("8 of 8 requests failed") && told.contains("[3,5,5] instead of"), "{told}");
-    assert!(failed(nobody(), "blob busy --clients 2", 3).contains("8 of 8 requests failed"));
-    assert!(failed(nobody(), "blob busy --clients 2 --processes", 3).contains("8 of 8 requests failed"));
+    assert!(failed(port::reserve(), "blob busy --clients 2", 3).contains("8 of 8 requests failed"));
+    assert!(
+        failed(port::reserve(), "blob busy --clients 2 --processes", 3).contains("8 of 8 requests failed")
+    );
 }
 
 /// The document's example.
@@ -253,7 +243,7 @@ fn points_tells_what_are_not_the_81_bytes() {
     assert!(told.contains("not a points server"), "{told}");
     let silent = server(|mut client| drop(client.read_to_end(&mut Vec::new())));
     assert!(failed(silent, "points --timeout 200ms", 4).contains("200ms"));
-    failed(nobody(), "points", 3);
+    failed(port::reserve(), "points", 3);
 }
 
 #[test]
@@ -279,7 +269,7 @@ fn the_experiment_puts_two_servers_side_by_side() {
 fn the_experiment_tells_what_failed() {
     let told = failed(points_server(points()[..40].to_vec()), "points --clients 5 --no-comparison", 1);
     assert!(told.contains("5 of 5 clients were not served") && told.contains("40 of 81"), "{told}");
-    failed(nobody(), "points --clients 5 --no-comparison", 3);
+    failed(port::reserve(), "points --clients 5 --no-comparison", 3);
 }
 
 #[test]

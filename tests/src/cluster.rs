@@ -81,7 +81,7 @@ impl Cluster {
 
     /// Builds one more server, which will find the others.
     pub fn builder(&self) -> Builder {
-        // A cluster of its own: servers keep looking for lost ones at ports that another test may have by now.
+        // A unique cluster name isolates these servers from those of other tests.
         let name = self.dir.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
         hub::builder().run_dir(&self.run_dir()).env("HUBBUB_CLUSTER", &name)
     }

@@ -21,7 +21,7 @@ pub struct Disk {
 }
 
 impl Store {
-    /// An empty disk. `None`, and a word, if this machine has no such store.
+    /// An empty disk. PostgreSQL is a [prerequisite](crate::prerequisite).
     pub fn disk(self) -> Option<Disk> {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let database = match self {

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::process::Process;
 use crate::socket::Socket;
-use crate::{binaries, wait};
+use crate::{binaries, port, prerequisite, wait};
 use hubbub_shared::Encoding;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -42,8 +42,8 @@ pub fn builder() -> Builder {
     Builder {
         args: Vec::new(),
         env: Vec::new(),
-        listen: "127.0.0.1:0".into(),
-        peer_listen: "127.0.0.1:0".into(),
+        listen: port::reserve().to_string(),
+        peer_listen: port::reserve().to_string(),
         descriptors: None,
         data_dir: None,
         run_dir: None,
@@ -113,13 +113,8 @@ impl Builder {
 
     /// Starts the hub, and waits until it accepts clients.
     pub fn start(self) -> Hub {
-        // A port that another hub had may be in use for a moment: the system gives them to clients too.
-        let launch = || match self.launch() {
-            Err(log) if log.contains("Address already in use") => None,
-            launched => Some(launched),
-        };
-        let launched = wait::within(wait::PATIENCE, launch).unwrap_or_else(|| self.launch());
-        let launched = launched.unwrap_or_else(|log| panic!("hubbubd {:?} did not start:\n{log}", self.args));
+        let launched =
+            self.launch().unwrap_or_else(|log| panic!("hubbubd {:?} did not start:\n{log}", self.args));
         self.running(launched)
     }
 
@@ -318,20 +313,14 @@ impl Hub {
         client
     }
 
-    /// Somebody on another machine, as far as the hub can see, with a name. `None`, and a word, where this machine has only
-    /// loopback addresses.
+    /// Connects a named client from a non-loopback address, which is a [`prerequisite`].
     pub fn stranger(&self, encoding: Encoding, name: &str) -> Option<Client> {
-        match Socket::from_elsewhere(self.addr) {
-            Ok(socket) => {
-                let mut client = Client::over(socket, encoding);
-                client.ask(&format!("name {name}")).ok();
-                Some(client)
-            }
-            Err(why) => {
-                println!("SKIPPED: no second address on this machine: {why}");
-                None
-            }
-        }
+        prerequisite::external_ip()?;
+        let socket =
+            Socket::from_elsewhere(self.addr).unwrap_or_else(|e| panic!("connecting to {}: {e}", self.addr));
+        let mut client = Client::over(socket, encoding);
+        client.ask(&format!("name {name}")).ok();
+        Some(client)
     }
 
     /// A JSON client with operator rights.

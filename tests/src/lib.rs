@@ -32,6 +32,7 @@ pub use cluster::Cluster;
 pub use disk::Disk;
 pub use hub::Hub;
 pub use hubbub_shared::Encoding;
+pub use hubbub_testkit::{port, prerequisite};
 pub use network::Network;
 pub use nobody::Nobody;
 pub use noise::noise;

@@ -1,15 +1,12 @@
 //! A small network of its own for each test: a namespace for every server, all of them at one bridge, and
-//! rules that keep them apart. Everything goes when it is dropped. Needs root, `ip` and `nft`; a test is
-//! skipped with a word where it has not got them.
+//! rules that keep them apart. Everything goes when it is dropped. Root, `ip` and `nft` are a [`prerequisite`].
 
 use crate::cluster::NAMES;
 use crate::hub::{self, Builder, Hub};
+use crate::prerequisite;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Networks of this process so far.
-static MADE: AtomicU32 = AtomicU32::new(0);
 const PEER_PORT: u16 = 7412;
 const SECRET: &str = "a secret for a network of tests";
 
@@ -33,14 +30,17 @@ fn run(line: &str) -> Result<(), String> {
 }
 
 impl Network {
-    /// A network for so many servers; `None`, and a word, where that cannot be had.
+    /// Creates a network for `count` servers. Returns `None` if the test is skipped.
     pub fn of(count: usize) -> Option<Network> {
-        let number = MADE.fetch_add(1, Ordering::Relaxed);
-        let own = format!("hx{:x}n{number}", std::process::id());
-        // Of the addresses that are kept for measuring networks (RFC 2544), 64 for each.
-        let pid = std::process::id();
-        let subnet = format!("198.{}.{}", 18 + (pid >> 8) % 2, pid % 256);
-        let first = 64 * (number % 4) + 1;
+        prerequisite::program("ip")?;
+        prerequisite::program("nft")?;
+
+        // A reserved port is unique among all running tests, so it can number a /29 subnet of 198.18.0.0/15 (RFC 2544).
+        assert!(count <= 5, "a /29 subnet has room for the bridge and five servers");
+        let number = crate::port::reserve().port();
+        let own = format!("hx{:x}n{number:x}", std::process::id() % 0x1_0000);
+        let subnet = format!("198.{}.{}", 18 + (number >> 13) % 2, (number >> 5) % 256);
+        let first = 8 * (number % 32) + 1;
         let network = Network {
             bridge: format!("{own}b"),
             spaces: (0..count).map(|at| format!("{own}s{at}")).collect(),
@@ -48,25 +48,24 @@ impl Network {
             dir: tempfile::tempdir().expect("a temporary folder can be made"),
         };
         // From here on, dropping it removes what is there.
-        match network.make(&format!("{subnet}.{first}")) {
-            Ok(()) => Some(network),
-            Err(why) => {
-                println!("SKIPPED: no network namespaces on this machine: {why}");
-                None
-            }
-        }
+        prerequisite::require(
+            "network namespaces",
+            prerequisite::ROOT,
+            network.make(&format!("{subnet}.{first}")),
+        )?;
+        Some(network)
     }
 
     fn make(&self, own: &str) -> Result<(), String> {
         let bridge = &self.bridge;
         run(&format!("ip link add {bridge} type bridge"))?;
-        run(&format!("ip addr add {own}/26 dev {bridge}"))?;
+        run(&format!("ip addr add {own}/29 dev {bridge}"))?;
         run(&format!("ip link set {bridge} up"))?;
         for (space, addr) in self.spaces.iter().zip(&self.addrs) {
             run(&format!("ip netns add {space}"))?;
             run(&format!("ip link add {space} type veth peer name eth0 netns {space}"))?;
             run(&format!("ip link set {space} master {bridge} up"))?;
-            run(&format!("ip -n {space} addr add {addr}/26 dev eth0"))?;
+            run(&format!("ip -n {space} addr add {addr}/29 dev eth0"))?;
             run(&format!("ip -n {space} link set eth0 up"))?;
             run(&format!("ip -n {space} link set lo up"))?;
         }

@@ -2,27 +2,8 @@
 
 use crate::Program;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-/// A program of the system, or one in the folder that `tests/clients/install` fills. `None`, and a word, if it is not there.
-pub fn program(name: &str) -> Option<Command> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain([installed()]);
-    let Some(found) = folders.map(|folder| folder.join(name)).find(|path| path.is_file()) else {
-        println!("SKIPPED: {name} is not here; tests/clients/install installs it");
-        return None;
-    };
-    let mut command = Command::new(found);
-    // A proxy of this machine does not know its loopback addresses.
-    command.env("NO_PROXY", "*");
-    Some(command)
-}
-
-/// `target/clients`.
-pub fn installed() -> PathBuf {
-    // target/<profile>/deps/<test>
-    std::env::current_exe().expect("it is there").ancestors().nth(3).expect("it is there").join("clients")
-}
+pub use crate::prerequisite::{installed, program};
 
 /// The path of a script.
 pub fn script(name: &str) -> PathBuf {

@@ -1,13 +1,10 @@
-//! Real PostgreSQL servers, each in a folder of its own, on free ports. Where PostgreSQL is not installed, tests that need it say
-//! so and pass.
+//! Real PostgreSQL servers, each in a folder of its own, on free ports. PostgreSQL is a [`prerequisite`].
 
 use crate::process::Process;
-use crate::wait;
+use crate::{port, prerequisite, wait};
 use rustix::process::Signal;
 use std::fs;
-use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -45,6 +42,10 @@ pub fn is_installed() -> bool {
     programs().is_some()
 }
 
+fn require() -> Option<&'static Path> {
+    prerequisite::require("PostgreSQL", prerequisite::INSTALL, programs().ok_or("initdb not found"))
+}
+
 /// Runs one of the programs. They refuse to work for root, so that becomes nobody.
 fn command(program: &str) -> Command {
     let path = programs().expect("the caller has found PostgreSQL").join(program);
@@ -64,12 +65,9 @@ fn done(output: std::io::Result<Output>) -> String {
 }
 
 impl Postgres {
-    /// Starts a server with these settings. `None`, and a word, where there is no PostgreSQL.
+    /// Starts a server with these settings. Returns `None` if the test is skipped.
     pub fn start(settings: &[&str]) -> Option<Postgres> {
-        if !is_installed() {
-            println!("SKIPPED: PostgreSQL is not installed");
-            return None;
-        }
+        require()?;
         let folder = Postgres::folder();
         let data = folder.path().join("data");
         done(
@@ -93,11 +91,7 @@ impl Postgres {
         // The shell ends the server and removes its files when this process ends, however that ends.
         const WATCH: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
-        // Below the ports that the system gives to others, so that it stays free.
-        let port = wait::until("a free port", || {
-            let port = 12_000 + (RandomState::new().hash_one(0) % 20_000) as u16;
-            TcpStream::connect(("127.0.0.1", port)).is_err().then_some(port)
-        });
+        let port = port::reserve().port();
         let (log, program) = (folder.path().join("log"), command("postgres"));
         let mut shell = Command::new("sh");
         shell.args(["-c", WATCH]).arg(folder.path()).arg(program.get_program()).args(program.get_args());
@@ -220,5 +214,7 @@ impl Drop for Postgres {
 /// The server that all tests of this process share, unless they do something to it.
 pub fn shared() -> Option<&'static Postgres> {
     static SHARED: OnceLock<Option<Postgres>> = OnceLock::new();
+    // Outside the cell, so that every skipped test is reported.
+    require()?;
     SHARED.get_or_init(|| Postgres::start(&["fsync=off"])).as_ref()
 }

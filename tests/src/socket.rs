@@ -4,7 +4,7 @@
 use crate::wait::PATIENCE;
 use rustix::net::{bind, connect, socket, AddressFamily, SocketType};
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// A raw connection to a hub.
@@ -26,11 +26,8 @@ impl Socket {
 
     /// Connects to a hub on loopback from another address of this machine, so that the hub takes it for another machine.
     pub fn from_elsewhere(addr: SocketAddr) -> std::io::Result<Socket> {
-        // Nothing is sent: the system only chooses the address from which it would (RFC 5737).
-        let any = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        any.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
-        bind(&socket, &SocketAddr::new(any.local_addr()?.ip(), 0))?;
+        bind(&socket, &SocketAddr::new(crate::prerequisite::default_source_ip()?, 0))?;
         connect(&socket, &addr)?;
         Socket::over(socket.into())
     }

@@ -2,7 +2,7 @@
 //! they are found, and what a crash leaves.
 #![allow(clippy::unwrap_used)]
 
-use hubbub_tests::{binaries, program, wait, Cluster, Encoding, Program};
+use hubbub_tests::{binaries, prerequisite, program, wait, Cluster, Encoding, Program};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -143,48 +143,32 @@ fn runs(user: &User) -> usize {
     files.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().contains(".json")).count()
 }
 
-/// Runs a test of this file again in a network of its own, where all ports are free. False where the
-/// system gives none, or where this is that run: then it is to be done here.
-fn elsewhere(test: &str) -> bool {
-    if alone() {
-        return false;
+/// Runs the current test again in a network namespace, where the default ports are free. Returns `Some` only in that run.
+fn isolated() -> Option<()> {
+    const CHILD: &str = "STARTING_ISOLATED";
+    if std::env::var_os(CHILD).is_some() {
+        return Some(());
     }
-    let mut command = Command::new("unshare");
-    command.args(["-rn", "sh", "-c", "ip link set lo up && touch \"$1\" && exec \"$0\" --exact \"$2\""]);
-    let dir = tempfile::tempdir().unwrap();
-    let up = dir.path().join("up");
-    let own = std::env::current_exe().unwrap();
-    let output = command.arg(own).arg(&up).arg(test).env("STARTING_ALONE", "1").output();
-    if !up.exists() {
-        return false;
-    }
-    let output = output.unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && told.contains("1 passed"), "{told}");
-    true
-}
 
-/// Whether no other program can have a port.
-fn alone() -> bool {
-    std::env::var_os("STARTING_ALONE").is_some()
+    let (mut unshare, ip) = (prerequisite::program("unshare")?, prerequisite::program("ip")?);
+    unshare.args(["-rn", "sh", "-c", r#""$0" link set lo up && exec "$@""#]).arg(ip.get_program());
+    prerequisite::require("user namespaces", prerequisite::ROOT, prerequisite::succeeds(&mut unshare))?;
+
+    unshare.arg(std::env::current_exe().unwrap()).args(["--exact", std::thread::current().name().unwrap()]);
+    let output = unshare.env(CHILD, "1").output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
+    None
 }
 
 #[test]
 fn the_second_server_has_another_name_other_ports_and_another_folder() {
-    if elsewhere("the_second_server_has_another_name_other_ports_and_another_folder") {
-        return;
-    }
+    let Some(()) = isolated() else { return };
     let user = User::new();
     let (first, second) = (user.start(&[]), user.start(&[]));
     assert_eq!(second.name(), format!("{}-2", first.name()));
     let ports = |server: &Server| (server.addr("client_addr").port(), server.addr("peer_addr").port());
-    if alone() {
-        assert_eq!((ports(&first), ports(&second)), ((7411, 7412), (7413, 7414)));
-    }
-    for port in [ports(&first), ports(&second)] {
-        assert!(port.0 >= 7411 && port.0 % 2 == 1 && port.1 % 2 == 0, "{port:?}");
-    }
-    assert!(ports(&second).0 > ports(&first).0 && ports(&second).1 > ports(&first).1);
+    assert_eq!((ports(&first), ports(&second)), ((7411, 7412), (7413, 7414)));
     let log = second.logged("the usual port for other servers is");
     let pid = first.pid().to_string();
     for (part, also) in [
@@ -209,9 +193,7 @@ fn the_second_server_has_another_name_other_ports_and_another_folder() {
 
 #[test]
 fn ports_of_other_programs_are_passed_over_and_given_ones_are_not() {
-    if elsewhere("ports_of_other_programs_are_passed_over_and_given_ones_are_not") || !alone() {
-        return;
-    }
+    let Some(()) = isolated() else { return };
     let user = User::new();
     // One is enough: the peer port is one number for both protocols.
     let client = std::net::TcpListener::bind("127.0.0.1:7411").unwrap();
@@ -352,6 +334,9 @@ fn the_token_of_the_connected_server_is_found() {
 fn the_token_is_found_however_the_server_is_reached() {
     let user = User::new();
     for (listen, reached) in [("0.0.0.0:0", "127.0.0.1"), ("[::]:0", "127.0.0.1"), ("[::]:0", "[::1]")] {
+        if listen.starts_with('[') && prerequisite::ipv6().is_none() {
+            return;
+        }
         let server = user.start(&["--listen", listen, "--peer-listen", "127.0.0.1:0", "--insecure"]);
         let addr = format!("{reached}:{}", server.addr("client_addr").port());
         user.greets(&addr, "run").ok();

@@ -10,10 +10,8 @@ use std::time::{Duration, Instant};
 const PROMISED: Duration = Duration::from_secs(2);
 
 /// An address on which nobody listens.
-async fn nobody() -> String {
-    let mut hub = Hub::start("nobody");
-    hub.vanish().await;
-    hub.addr().to_owned()
+fn nobody() -> String {
+    hubbub_testkit::port::reserve().to_string()
 }
 
 /// A hub that takes connections and says nothing.
@@ -56,7 +54,7 @@ fn a_refused_connection_moves_on_to_the_next_address_at_once() {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let mut dead = Vec::new();
         for _ in 0..20 {
-            dead.push(nobody().await);
+            dead.push(nobody());
         }
         let configured = format!("{},{},{}", alpha.addr(), dead.join(","), beta.addr());
         let client = Options::from_servers(&configured).connect().await.unwrap();
@@ -139,7 +137,7 @@ fn two_servers_that_send_clients_to_each_other_send_each_only_once() {
 fn a_client_that_is_sent_to_nobody_comes_back_and_is_kept() {
     run(async {
         let alpha = Hub::start("alpha");
-        alpha.sees(&[&nobody().await, &nobody().await], 100);
+        alpha.sees(&[&nobody(), &nobody()], 100);
         assert_eq!(connect(&alpha, "alice").await.server().server, "alpha");
         assert_eq!(alpha.visits(), 2);
     });
@@ -150,7 +148,7 @@ fn a_client_that_is_sent_to_several_takes_the_first_that_answers() {
     run(async {
         let [alpha, beta, gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
         let hole = black_hole().await;
-        alpha.sees(&[&nobody().await, &hole, beta.addr(), gamma.addr()], 100);
+        alpha.sees(&[&nobody(), &hole, beta.addr(), gamma.addr()], 100);
         let options = Options::new(alpha.addr()).connect_timeout(Duration::from_secs(2));
         assert_eq!(options.connect().await.unwrap().server().server, "beta");
     });

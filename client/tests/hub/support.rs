@@ -54,7 +54,7 @@ impl Hub {
             hubbub_hub::Hub::new(name, &cluster.origin, limits, vec![services.clone(), cluster.clone()]);
         let writer = Writer::start(Arc::new(hub));
         let server = Arc::new(Server::new(writer.hub.clone(), services, cluster, None));
-        let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = Listener::bind(hubbub_testkit::port::reserve()).unwrap();
         let addr = listener.addr().unwrap();
         server.cluster.serves_at(addr, None);
         let port = Arc::new(protocols::Protocols::new(&server, &Web::default(), Path::new("")).client_port());

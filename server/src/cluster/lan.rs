@@ -201,20 +201,18 @@ mod tests {
     #[test]
     fn servers_of_one_machine_hear_each_other() {
         let interface = interface_of("127.0.0.1:7412".parse().unwrap());
-        let (Ok(first), Ok(second)) = (open(interface), open(interface)) else {
-            eprintln!("skipped: this machine has no multicast");
-            return;
-        };
+        // Probed with a plain socket, so that a defect in `open` fails the test instead of skipping it.
+        let probe = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.send_to(&[], GROUP));
+        let remedy = "run ip link set lo multicast on";
+        let Some(_) = hubbub_testkit::prerequisite::require("multicast", remedy, probe) else { return };
+        let (first, second) = (open(interface).unwrap(), open(interface).unwrap());
         for socket in [&first, &second] {
             socket.set_nonblocking(false).unwrap();
             socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         }
         let id = uuid::Uuid::now_v7();
         let sent = beacon::encode("hubbub", id, "127.0.0.1:7412".parse().unwrap());
-        if first.send_to(&sent, GROUP).is_err() {
-            eprintln!("skipped: this machine has no route for multicast");
-            return;
-        }
+        first.send_to(&sent, GROUP).unwrap();
         for socket in [&first, &second] {
             let mut bytes = [0; 2048];
             // Other servers on this machine may send beacons too.

@@ -43,8 +43,7 @@ mod tests {
         let addr = taken.local_addr().expect("bound");
         let told = port_holder(addr).expect("this very process");
         assert!(told.starts_with("another listener of this server"), "{told}");
-        drop(taken);
-        assert_eq!(port_holder(addr), None);
+        assert_eq!(port_holder(hubbub_testkit::port::reserve()), None);
     }
 
     #[test]

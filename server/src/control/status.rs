@@ -313,7 +313,7 @@ mod tests {
         let held = PidFile::acquire(&dir.path().join("hubbubd.pid")).unwrap();
         let (code, text) = told(&dir.path().join("hubbubd.pid"), false);
         assert_eq!((code, text.contains("does not serve yet")), (NO_ANSWER, true));
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let closed = hubbub_testkit::port::reserve();
         held.write(&Serving { client_addr: closed, ..example() }).unwrap();
         assert_eq!(told(&dir.path().join("hubbubd.pid"), true).0, NO_ANSWER);
     }

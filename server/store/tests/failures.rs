@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_store::{Database, Durability, Error, Kind, Payload, Range, Record, Sqlite};
+use hubbub_testkit::prerequisite::{self, Tmpfs};
 use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ fn child_that_appends() {
 fn nothing_committed_is_lost_when_the_process_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let mut committed = Vec::new();
-    for _ in 0..20 {
+    for round in 0..20 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "child_that_appends", "--nocapture"])
             .env(CHILD, folder.path())
@@ -64,7 +64,7 @@ fn nothing_committed_is_lost_when_the_process_is_killed() {
             .unwrap();
         let mut out = BufReader::new(child.stdout.take().unwrap());
         // Where in a commit the signal arrives is up to the two processes.
-        let mut left = RandomState::new().hash_one(0) % 100;
+        let mut left = round * 37 % 100;
         let mut line = String::new();
         while left > 0 && out.read_line(&mut line).unwrap() > 0 {
             left -= 1;
@@ -113,53 +113,28 @@ fn child_with_a_failing_disk() {
 #[test]
 fn a_failing_disk_refuses_and_works_again_when_it_recovers() {
     let folder = tempfile::tempdir().unwrap();
-    let output = Command::new("strace")
+    let Some(mut strace) = prerequisite::program("strace") else { return };
+    let probe = prerequisite::succeeds(Command::new(strace.get_program()).arg("true"));
+    let Some(()) = prerequisite::require("ptrace", prerequisite::ROOT, probe) else { return };
+    let output = strace
         .args(["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync"])
         .args(["-e", "inject=fsync,fdatasync:error=EIO:when=40..45"])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", "child_with_a_failing_disk", "--nocapture"])
         .env(CHILD, folder.path())
-        .output();
-    let Ok(output) = output else {
-        eprintln!("skipped: there is no strace");
-        return;
-    };
+        .output()
+        .unwrap();
     let said =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    if said.contains("PTRACE") {
-        eprintln!("skipped: strace may not trace here");
-        return;
-    }
     assert!(output.status.success() && said.contains(" failures") && !said.contains("0 failures"), "{said}");
     assert_eq!(all(&open(folder.path())).len(), 100);
 }
 
-/// A small file system of its own.
-struct Tmpfs(tempfile::TempDir);
-
-impl Tmpfs {
-    fn mount(size: &str) -> Option<Tmpfs> {
-        let folder = tempfile::tempdir().unwrap();
-        let size = format!("size={size}");
-        let mount =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder.path()).output();
-        mount.is_ok_and(|output| output.status.success()).then(|| Tmpfs(folder))
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
-    }
-}
-
 #[test]
 fn a_full_disk_refuses_and_works_again_when_there_is_room() {
-    let Some(disk) = Tmpfs::mount("3m") else {
-        eprintln!("skipped: mounting a tmpfs needs root");
-        return;
-    };
-    let folder = disk.0.path();
+    let directory = tempfile::tempdir().unwrap();
+    let folder = directory.path();
+    let Some(_disk) = Tmpfs::mount(folder, 3 << 20) else { return };
     let ballast = folder.join("ballast");
     fs::write(&ballast, vec![0; 1 << 20]).unwrap();
     let mut database = open(folder);

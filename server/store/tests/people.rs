@@ -4,6 +4,7 @@
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::{check, Database, Durability, Payload, Range, Reader, Record, Sqlite, SqliteReader};
+use hubbub_testkit::prerequisite;
 use std::path::Path;
 use std::process::Command;
 
@@ -31,29 +32,16 @@ fn filled(folder: &Path) -> Sqlite {
     database
 }
 
-/// The rows of a statement as lines, by the program `sqlite3` if there is one.
+/// Runs a statement with the `sqlite3` program, and returns its rows.
 fn sqlite3(path: &Path, statement: &str) -> Vec<String> {
-    if let Ok(output) = Command::new("sqlite3").arg(path).arg(statement).output() {
-        let errors = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{errors}");
-        return String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
-    }
-    let plain = rusqlite::Connection::open(path).unwrap();
-    let mut statement = plain.prepare(statement).unwrap();
-    let columns = statement.column_count();
-    let line = |row: &rusqlite::Row<'_>| {
-        let texts = (0..columns).map(|column| match row.get_ref(column)? {
-            rusqlite::types::ValueRef::Integer(number) => Ok(number.to_string()),
-            value => Ok(value.as_str_or_null()?.unwrap_or_default().to_owned()),
-        });
-        texts.collect::<rusqlite::Result<Vec<_>>>().map(|texts| texts.join("|"))
-    };
-    let lines = statement.query_map([], line).unwrap().map(Result::unwrap).collect();
-    lines
+    let output = Command::new("sqlite3").arg(path).arg(statement).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }
 
 #[test]
 fn people_read_the_history_with_sqlite3() {
+    let Some(_) = prerequisite::program("sqlite3") else { return };
     let folder = tempfile::tempdir().unwrap();
     let database = filled(folder.path());
     let path = folder.path().join("hubbub.db");
@@ -77,6 +65,7 @@ fn people_read_the_history_with_sqlite3() {
 
 #[test]
 fn ids_in_the_history_are_those_of_the_protocol() {
+    let Some(_) = prerequisite::program("sqlite3") else { return };
     let folder = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(folder.path(), NOW_MS).unwrap();
     let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
@@ -92,6 +81,7 @@ fn ids_in_the_history_are_those_of_the_protocol() {
 
 #[test]
 fn a_check_counts_what_is_there_while_a_server_runs() {
+    let Some(_) = prerequisite::program("sqlite3") else { return };
     let folder = tempfile::tempdir().unwrap();
     let database = filled(folder.path());
     let report = check(folder.path()).unwrap();

@@ -2,8 +2,8 @@
 
 use crate::PORTS;
 use hubbub_tests::others::{program, python};
-use hubbub_tests::{wait, Hub, Program};
-use std::net::{TcpListener, TcpStream};
+use hubbub_tests::{port, wait, Hub, Program};
+use std::net::TcpStream;
 
 fn compare(protocol: &str, broker: &str, args: &[&str]) {
     let run = |port: u16| {
@@ -11,7 +11,7 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
     };
     let hub = Hub::with(PORTS);
     let (Some(ours), Some(mut broker)) = (run(hub.port(protocol).port()), program(broker)) else { return };
-    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let addr = port::reserve();
     broker.args(args).args(["-p", &addr.port().to_string()]);
     let _broker = Program::start(broker);
     wait::until("the broker", || TcpStream::connect(addr).ok());

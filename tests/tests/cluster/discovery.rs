@@ -2,7 +2,7 @@
 
 use crate::{message, told, took};
 use hubbub_tests::cluster::{view, wait_one_hub, NAMES};
-use hubbub_tests::{hub, Cluster, Encoding, Nobody};
+use hubbub_tests::{hub, port, Cluster, Encoding, Nobody};
 use std::time::Duration;
 
 /// Becoming one hub takes less than two seconds; this is for machines that have much else to do.
@@ -76,8 +76,7 @@ fn servers_of_different_run_folders_are_joined_by_an_address() {
 
 #[test]
 fn who_joins_need_not_be_the_later_one() {
-    // A port that is free now, for a server that starts when it is looked for already.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = port::reserve();
     let alpha = hub::builder().name("alpha").args(["--join", &free.to_string()]).start();
     let beta = hub::builder().name("beta").peer_listen(free).start();
     took("found after", wait_one_hub(&[&alpha, &beta], Duration::from_secs(15)));

@@ -1,9 +1,8 @@
 //! What subscribers miss, and how they learn of it.
 
 use crate::message;
-use hubbub_tests::{wait, Client, Cluster, Encoding, Socket};
+use hubbub_tests::{port, wait, Client, Cluster, Encoding, Socket};
 use serde_json::Value;
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 /// A server that starts serves clients after at most a second; the rest is for a busy machine.
@@ -23,7 +22,7 @@ fn the_first_messages_of_a_server_that_starts_reach_everybody() {
     for listener in &mut listeners {
         listener.ask("subscribe room").ok();
     }
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = port::reserve();
     for n in 0..10 {
         std::thread::scope(|scope| {
             let first_client = scope.spawn(|| {

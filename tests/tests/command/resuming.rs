@@ -97,7 +97,7 @@ fn a_run_goes_on_where_the_last_one_ended_though_both_were_killed() {
 fn a_subscriber_gets_every_number_though_its_hub_is_killed() {
     let (data, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let start = |listen: &str| hub::builder().name("alpha").data_dir(data.path()).listen(listen).start();
-    let mut hub = start("127.0.0.1:0");
+    let mut hub = start(&hubbub_tests::port::reserve().to_string());
     let mut listener = sub(&hub.addr().to_string(), state.path(), &[]);
     for run in 0..5 {
         publish(&hub, 100 * run + 1..=100 * run + 50);

@@ -1,6 +1,7 @@
 //! Running out of file descriptors and of disk.
 
 use crate::{endure, many_descriptors, SLACK};
+use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::{binaries, hub, wait, Encoding, Socket};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -88,17 +89,8 @@ fn a_full_disk_under_the_log_does_not_stop_the_hub() {
 #[test]
 fn a_full_disk_at_the_start_is_told() {
     let dir = tempfile::tempdir().unwrap();
-    let mount =
-        Command::new("mount").args(["-t", "tmpfs", "-o", "size=4k", "tmpfs"]).arg(dir.path()).output();
-    if !mount.is_ok_and(|m| m.status.success()) {
-        eprintln!("not shown here: only root may mount a tiny file system");
-        return;
-    }
-    while std::fs::write(dir.path().join("filler"), [0u8; 4096]).is_err() {}
-    let mut full = 0;
-    while std::fs::write(dir.path().join(format!("f{full}")), [1]).is_ok() && full < 100 {
-        full += 1;
-    }
+    let Some(disk) = Tmpfs::mount(dir.path(), 4096) else { return };
+    disk.fill();
     let run_dir = tempfile::tempdir().unwrap();
     let output = Command::new("timeout")
         .arg("20")
@@ -107,12 +99,10 @@ fn a_full_disk_at_the_start_is_told() {
         .arg(dir.path().join("data"))
         .arg("--run-dir")
         .arg(run_dir.path())
-        .output();
-    let unmounted = Command::new("umount").arg(dir.path()).status();
-    let output = output.unwrap();
+        .output()
+        .unwrap();
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{err}");
     assert!(err.contains(&*dir.path().to_string_lossy()) && err.contains("space"), "{err}");
     assert!(!err.contains("panicked"), "{err}");
-    assert!(unmounted.unwrap().success());
 }

@@ -43,10 +43,8 @@ fn heartbeats_survive_a_pause_of_the_hub() {
 
 #[test]
 fn a_hub_that_is_killed_under_load_ends_every_connection_and_starts_again() {
-    let hub = Hub::start();
     let data = tempfile::tempdir().unwrap();
-    drop(hub);
-    let mut addr = "127.0.0.1:0".parse().unwrap();
+    let addr = hubbub_tests::port::reserve();
     for _ in 0..5 {
         let hub = hub::builder().data_dir(data.path()).listen(addr).start();
         let mut reader = hub.client(Encoding::Json);
@@ -61,7 +59,7 @@ fn a_hub_that_is_killed_under_load_ends_every_connection_and_starts_again() {
             sent
         });
         reader.event();
-        addr = hub.kill().0;
+        hub.kill();
         assert!(writer.join().unwrap() > 0);
         while reader.socket().line_or_end().is_some() {}
     }

@@ -1,7 +1,7 @@
 //! Chromium: the web client as people use it, and pages of others that try to use a hub on their visitor's machine.
 
 use super::{program, script, url, with_accounts, PYTHON};
-use hubbub_tests::{Encoding, Hub, Program};
+use hubbub_tests::{prerequisite, Encoding, Hub, Program};
 use std::path::Path;
 use std::process::Command;
 
@@ -75,6 +75,10 @@ fn a_new_member_chooses_a_channel_and_changes_the_password() {
 #[test]
 fn the_parts_of_the_web_client_work_alone() {
     let Some(mut node) = program("node") else { return };
+    let probe = prerequisite::succeeds(Command::new(node.get_program()).args(["--eval", "export {}"]));
+    let Some(()) = prerequisite::require("ES module detection", "install Node 20.19 or later", probe) else {
+        return;
+    };
     let tests = std::fs::read_dir(script("../web")).unwrap().map(|file| file.unwrap().path());
     node.arg("--test").args(tests.filter(|path| path.extension().is_some_and(|end| end == "js")));
     Program::start(node).finish().ok();

@@ -1,5 +1,5 @@
 //! Programs and libraries of others, unchanged, against the real hub. `tests/clients/install` installs them, and `tests/clients`
-//! has the small scripts that use the libraries. Where one is missing, its test says so and passes.
+//! has the small scripts that use the libraries.
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 

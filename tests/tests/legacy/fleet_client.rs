@@ -4,6 +4,7 @@
 use super::fleet::Watcher;
 use super::with_legacy;
 use hubbub_shared::fleet::{Report, Status};
+use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::Process;
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hubbub, wait, Hub, Nobody, Program};
@@ -414,43 +415,21 @@ fn a_writer_that_is_killed_ends_its_client() {
     place.is_clean();
 }
 
-/// A small disk of its own; only who is root can have one.
-struct SmallDisk(Place);
-
-impl SmallDisk {
-    fn mount(mb: u32) -> Option<SmallDisk> {
-        let place = Place::new();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={mb}m"), "tmpfs"]).arg(place.path());
-        let mounted = mount.output().is_ok_and(|output| output.status.success());
-        if !mounted {
-            println!("passed over: a small disk can only be mounted by root");
-            return None;
-        }
-        Some(SmallDisk(place))
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(self.0.path()).output();
-    }
-}
-
 #[test]
 fn a_full_disk_is_told_with_what_was_free_and_needed() {
-    let (hub, Some(disk)) = (with_legacy("fleet"), SmallDisk::mount(50)) else { return };
+    let (hub, place) = (with_legacy("fleet"), Place::new());
+    let Some(_disk) = Tmpfs::mount(place.path(), 50 << 20) else { return };
     let mut watcher = Watcher::of(&hub);
-    let mut command = client(hub.legacy_addr("fleet"), disk.0.path(), 60);
+    let mut command = client(hub.legacy_addr("fleet"), place.path(), 60);
     command.args(["--quiet"]);
-    let ballast = disk.0.path().join("ballast");
+    let ballast = place.path().join("ballast");
     std::fs::write(&ballast, vec![1; 35_000_000]).unwrap();
     let finished = Program::start(command).finish();
     assert!(finished.failed(2).contains("two files need 20.0 MB, and 17.4 MB are free"), "{finished:?}");
     std::fs::remove_file(&ballast).unwrap();
-    disk.0.is_clean();
+    place.is_clean();
 
-    let mut program = of_hub(&hub, &disk.0, 60);
+    let mut program = of_hub(&hub, &place, 60);
     program.says_aside("started");
     // Somebody else takes meanwhile whatever becomes free.
     let writer = writer_of(program.process());
@@ -464,7 +443,7 @@ fn a_full_disk_is_told_with_what_was_free_and_needed() {
     assert!(told.contains("the disk is full: file") && told.contains("were free in"), "{told}");
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     std::fs::remove_file(&ballast).unwrap();
-    disk.0.is_clean();
+    place.is_clean();
 }
 
 #[test]

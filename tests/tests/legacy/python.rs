@@ -1,6 +1,5 @@
 //! Small Python clients (`tests/python`), written after the older systems' descriptions alone and with
-//! nothing but the standard library, against the real hub: the old clients were Python too. Without
-//! `python3` nothing is tested here, and that is said; with HUBBUB_TESTS_NEED_PYTHON=1 it is a failure.
+//! nothing but the standard library, against the real hub: the old clients were Python too.
 
 use super::with_legacy;
 use hubbub_shared::fleet::{Report, Status};
@@ -10,19 +9,10 @@ use hubbub_tests::{wait, Hub, Nobody, Program};
 use rustix::process::Signal;
 use serde_json::{json, Value};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-/// Whether there is a Python; says so where there is none, and fails where one is needed.
 fn has_python() -> bool {
-    let version =
-        Command::new("python3").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-    let found = version.is_ok_and(|status| status.success());
-    let needed = std::env::var_os("HUBBUB_TESTS_NEED_PYTHON").is_some_and(|needed| needed == "1");
-    assert!(found || !needed, "HUBBUB_TESTS_NEED_PYTHON is set, and there is no python3");
-    if !found {
-        println!("python3 is not here: its clients are not tried");
-    }
-    found
+    hubbub_tests::prerequisite::program("python3").is_some()
 }
 
 /// Starts one of the scripts against an address.

@@ -1,41 +1,13 @@
 //! A full disk: kept channels refuse, everything else goes on, and it is over when there is room again.
 
+use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::transcript::play;
 use hubbub_tests::{hub, wait, Encoding};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-/// A small file system in memory. It is unmounted in the end.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    /// `None` if this user may not mount anything.
-    fn mount(at: &Path, megabytes: usize) -> Option<SmallDisk> {
-        let size = format!("size={megabytes}m");
-        let mount = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output();
-        mount.is_ok_and(|done| done.status.success()).then(|| SmallDisk(at.to_owned()))
-    }
-
-    /// Writes a file until the disk is full.
-    fn fill(&self) -> PathBuf {
-        let file = self.0.join("ballast");
-        let _ = std::io::copy(&mut std::io::repeat(0), &mut std::fs::File::create(&file).unwrap());
-        file
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
 
 #[test]
 fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(folder.path(), 4) else {
-        return eprintln!("skipped: this user may not mount a small disk");
-    };
+    let Some(disk) = Tmpfs::mount(folder.path(), 4 << 20) else { return };
     let hub = hub::builder().name("alpha").data_dir(folder.path()).start();
     play(
         &hub,

@@ -2,10 +2,10 @@
 
 use crate::{answered, encrypted, lines, own_certificate, session};
 use hubbub_tests::wire::frame;
-use hubbub_tests::{hub, Encoding, Hub, Socket};
+use hubbub_tests::{hub, prerequisite, Encoding, Hub, Socket};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, UdpSocket};
-use std::process::{Command, Stdio};
+use std::net::SocketAddr;
+use std::process::Stdio;
 
 #[test]
 fn every_encoding_speaks_through_tls() {
@@ -69,7 +69,7 @@ fn without_a_certificate_there_is_no_tls() {
 fn openssl_connects() {
     let hub = encrypted([]);
     for version in ["-tls1_2", "-tls1_3"] {
-        let mut command = Command::new("openssl");
+        let Some(mut command) = prerequisite::program("openssl") else { return };
         command.args([
             "s_client",
             "-quiet",
@@ -80,8 +80,7 @@ fn openssl_connects() {
         ]);
         command.arg("-CAfile").arg(own_certificate(&hub));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        // It is not everywhere.
-        let Ok(mut child) = command.spawn() else { return };
+        let mut child = command.spawn().unwrap();
         child.stdin.as_mut().unwrap().write_all(b"ping\nclose\n").unwrap();
         let mut said = String::new();
         child.stdout.as_mut().unwrap().read_to_string(&mut said).unwrap();
@@ -90,17 +89,9 @@ fn openssl_connects() {
     }
 }
 
-/// An address of this machine that is not loopback, if it has one.
-fn own_addr() -> Option<std::net::IpAddr> {
-    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    // Sends nothing. The address is reserved for documentation.
-    socket.connect("192.0.2.1:9").ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
-}
-
 #[test]
 fn clients_of_other_machines_must_encrypt_if_that_is_required() {
-    let Some(ip) = own_addr() else { return };
+    let Some(ip) = prerequisite::external_ip() else { return };
     let hub =
         hub::builder().listen("0.0.0.0:0").args(["--insecure", "--tls", "self-signed,required"]).start();
     let addr = SocketAddr::new(ip, hub.addr().port());

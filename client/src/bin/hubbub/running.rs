@@ -182,6 +182,9 @@ mod tests {
         let _others = [register(dir.path(), "1", 1, "/other"), register(dir.path(), "2", own, "relative")];
         fs::write(dir.path().join("4.json"), "not JSON").unwrap();
         for listen in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
+            if listen.starts_with('[') && hubbub_testkit::prerequisite::ipv6().is_none() {
+                return;
+            }
             let listener = TcpListener::bind(listen).unwrap();
             let port = listener.local_addr().unwrap().port();
             let host = if listen == "[::1]:0" { "::1" } else { "127.0.0.1" };

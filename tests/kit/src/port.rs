@@ -1,0 +1,100 @@
+//! Reserves loopback ports for the lifetime of the test process.
+//!
+//! Binding port 0 is safe only while the socket stays open. Afterwards the kernel may assign the port to another test, so a restart
+//! fails or a reconnecting client reaches the wrong server. Reserved ports lie below the ephemeral range and are handed out once.
+
+use socket2::{Domain, Socket, Type};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+
+/// Ports below Linux's default `ip_local_port_range`. All have five digits, which the terminal's snapshots rely on.
+/// The harness numbers subnets by their low 14 bits.
+const PORTS: Range<u16> = 16_384..32_768;
+/// Ports that a process claims at a time, at the cost of one file descriptor.
+const BLOCK_SIZE: u16 = 64;
+
+/// Returns an unbound address, for TCP and UDP, that no other test gets while this process runs.
+///
+/// # Panics
+///
+/// Panics if all ports are reserved.
+pub fn reserve() -> SocketAddr {
+    static ALLOCATOR: Mutex<Allocator> = Mutex::new(Allocator::new());
+    ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner).reserve()
+}
+
+struct Allocator {
+    /// A listener on the first port of a block locks it against other processes.
+    locks: Vec<TcpListener>,
+    unused: Range<u16>,
+}
+
+impl Allocator {
+    const fn new() -> Self {
+        Allocator { locks: Vec::new(), unused: 0..0 }
+    }
+
+    fn reserve(&mut self) -> SocketAddr {
+        loop {
+            match self.unused.find(|port| is_free(*port)) {
+                Some(port) => return loopback(port),
+                None => self.claim_block(),
+            }
+        }
+    }
+
+    fn claim_block(&mut self) {
+        let blocks = PORTS.step_by(BLOCK_SIZE.into());
+        let count = blocks.len();
+        // Consecutive processes start at different blocks: orphans of an aborted run may still dial their old ports.
+        let mut blocks = blocks.cycle().skip(std::process::id() as usize % count).take(count);
+        let (first, lock) = blocks
+            .find_map(|first| Some((first, TcpListener::bind(loopback(first)).ok()?)))
+            .expect("a block of test ports is free");
+
+        self.locks.push(lock);
+        self.unused = first + 1..first + BLOCK_SIZE;
+    }
+}
+
+fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+/// Checks that no unrelated program uses `port`.
+///
+/// A concurrent `fork` keeps a probe socket open until its `exec`, so the probe must not conflict with the server. It therefore
+/// neither listens nor binds UDP.
+fn is_free(port: u16) -> bool {
+    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be opened");
+    probe.set_reuse_address(true).expect("SO_REUSEADDR can be set");
+
+    let lists_port =
+        |table| std::fs::read_to_string(table).is_ok_and(|text| text.contains(&format!(":{port:04X} ")));
+    probe.bind(&loopback(port).into()).is_ok()
+        && !lists_port("/proc/net/udp")
+        && !lists_port("/proc/net/udp6")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::HashSet;
+    use std::net::UdpSocket;
+
+    #[test]
+    fn independent_allocators_never_share_a_port() {
+        let mut allocators = [Allocator::new(), Allocator::new()];
+        let ports: HashSet<_> = (0..300).map(|n| allocators[n % 2].reserve()).collect();
+        assert_eq!(ports.len(), 300);
+    }
+
+    #[test]
+    fn bound_ports_are_not_free() {
+        let (tcp, udp) = (reserve(), reserve());
+        let _sockets =
+            (TcpListener::bind(tcp).expect("it is free"), UdpSocket::bind(udp).expect("it is free"));
+        assert!(!is_free(tcp.port()) && !is_free(udp.port()));
+    }
+}

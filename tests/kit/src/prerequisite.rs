@@ -1,0 +1,156 @@
+//! Checks for the programs, privileges and network features that a test needs.
+//!
+//! Every check goes through [`require`], the only way to skip a test:
+//!
+//! ```text
+//! let Some(curl) = prerequisite::program("curl") else { return };
+//! ```
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The remedy for a missing program or library.
+pub const INSTALL: &str = "run tests/clients/install";
+/// The remedy for a missing privilege.
+pub const ROOT: &str = "run the tests as root";
+
+/// Returns the value of a successful `probe`. Otherwise reports the current test as skipped and returns `None`.
+///
+/// Call it on the test's own thread, which carries the test's name, and do not cache a failure.
+///
+/// # Panics
+///
+/// Panics instead of skipping if the environment variable `CI` is `true` or `1`.
+pub fn require<T>(what: &str, remedy: &str, probe: Result<T, impl Display>) -> Option<T> {
+    let problem = match probe {
+        Ok(value) => return Some(value),
+        Err(error) => format!("needs {what} ({error}); {remedy}"),
+    };
+
+    let is_ci = std::env::var("CI").is_ok_and(|value| value.eq_ignore_ascii_case("true") || value == "1");
+    assert!(!is_ci, "missing prerequisite in CI: this test {problem}");
+
+    // libtest captures `eprintln!` and discards it if the test passes. It does not capture the handle.
+    let notice = format!("SKIPPED {}: {problem}\n", std::thread::current().name().unwrap_or("a test"));
+    let _ = io::stderr().write_all(notice.as_bytes());
+    None
+}
+
+/// Requires a program in `PATH`, in an `sbin` directory, or relative to [`installed`].
+pub fn program(name: &str) -> Option<Command> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path).chain([installed(), "/usr/sbin".into(), "/sbin".into()]);
+    let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
+
+    let mut command = Command::new(require(name, INSTALL, found.ok_or("not found"))?);
+    // An HTTP proxy cannot reach this machine's loopback addresses.
+    command.env("NO_PROXY", "*");
+    Some(command)
+}
+
+/// Returns `target/clients`, the directory that `tests/clients/install` fills.
+pub fn installed() -> PathBuf {
+    let test = std::env::current_exe().expect("a running test knows its own path");
+    test.ancestors().nth(3).expect("tests are in target/<profile>/deps").join("clients")
+}
+
+/// Runs `command` as a probe for [`require`].
+///
+/// # Errors
+///
+/// Fails if the command cannot start, or with its first line of error output if it exits unsuccessfully.
+pub fn succeeds(command: &mut Command) -> io::Result<()> {
+    let output = command.output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(stderr.lines().next().map_or_else(|| output.status.to_string(), str::to_owned)))
+}
+
+/// Requires the IPv6 loopback address.
+pub fn ipv6() -> Option<()> {
+    require("IPv6", "run sysctl net.ipv6.conf.lo.disable_ipv6=0", TcpListener::bind("[::1]:0").map(drop))
+}
+
+/// Requires a local IPv4 address other than loopback, and returns it.
+pub fn external_ip() -> Option<IpAddr> {
+    require("a non-loopback address", "connect to a network with a default route", default_source_ip())
+}
+
+/// Returns the source address of the default IPv4 route. Sends nothing.
+///
+/// # Errors
+///
+/// Fails if there is no such route.
+pub fn default_source_ip() -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    // Reserved for documentation (RFC 5737).
+    socket.connect("192.0.2.1:9")?;
+    let ip = socket.local_addr()?.ip();
+    if ip.is_loopback() || ip.is_unspecified() {
+        return Err(io::ErrorKind::NetworkUnreachable.into());
+    }
+    Ok(ip)
+}
+
+/// A size-limited file system for tests of a full disk. Unmounted on drop.
+pub struct Tmpfs(PathBuf);
+
+impl Tmpfs {
+    /// Requires the privilege to mount, and mounts `bytes` bytes over the directory `at`.
+    pub fn mount(at: &Path, bytes: u64) -> Option<Tmpfs> {
+        let mut mount = program("mount")?;
+        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(at);
+        require("a tmpfs mount", ROOT, succeeds(&mut mount))?;
+        Some(Tmpfs(at.to_owned()))
+    }
+
+    /// Fills the free space with one file, and returns its path.
+    pub fn fill(&self) -> PathBuf {
+        let path = self.0.join("ballast");
+        let mut file = std::fs::File::create(&path).expect("an empty file needs no space");
+        let _ = io::copy(&mut io::repeat(0), &mut file);
+        path
+    }
+}
+
+impl Drop for Tmpfs {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_program_fails_in_ci_and_is_reported_elsewhere() {
+        const CHILD: &str = "HUBBUB_TESTKIT_CHILD";
+        if std::env::var_os(CHILD).is_some() {
+            assert!(program("no-such-program").is_none());
+            return;
+        }
+
+        let name = std::thread::current().name().expect("libtest names its threads").to_owned();
+        let run = |ci| {
+            let mut test = Command::new(std::env::current_exe().expect("the test's path"));
+            test.args(["--exact", &name]).env(CHILD, "1").env("CI", ci).env_remove("RUST_TEST_NOCAPTURE");
+            test.output().expect("the test starts")
+        };
+
+        let local = run("");
+        assert!(local.status.success());
+        let notice =
+            format!("SKIPPED {name}: needs no-such-program (not found); run tests/clients/install\n");
+        assert_eq!(String::from_utf8_lossy(&local.stderr), notice);
+
+        let ci = run("true");
+        assert!(!ci.status.success());
+        assert!(String::from_utf8_lossy(&ci.stdout).contains("needs no-such-program"));
+    }
+}
