@@ -18,7 +18,7 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Client keys.
+/// A set of client keys or addresses.
 type Keys = HashSet<u64, foldhash::fast::RandomState>;
 
 /// The cost of skipping a receiver, as work of the batch.
@@ -276,14 +276,16 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let sources: SmallVec<[&Subscribers; 4]> =
             exact.into_iter().chain(guards.iter().map(|g| &**g)).collect();
         let has_groups = sources.iter().any(|subscribers| !subscribers.groups().is_empty());
-        let is_exact = |client: &Client| exact.is_some_and(|exact| exact.has(client));
+        let is_exact = |client: &Client| exact.is_some_and(|exact| exact.has_receiver(client));
+        // A stand-in shares its client's key, but a replay and an overlapping live subscription each need a copy.
+        let identity = |client: &Client| std::ptr::from_ref(client).addr() as u64;
         let mut seen = Keys::default();
         for (node, subscribers) in nodes.iter().zip(&guards) {
             let is_first = nodes.len() == 1 && !has_groups;
-            let first = |client: &Client| !is_exact(client) && (is_first || seen.insert(client.key));
+            let first = |client: &Client| !is_exact(client) && (is_first || seen.insert(identity(client)));
             self.lanes(subscribers, Some(node.pattern.as_str()), first);
         }
-        self.groups(&sources, |client| is_exact(client) || seen.contains(&client.key))
+        self.groups(&sources, |client| is_exact(client) || seen.contains(&identity(client)))
     }
 
     /// Keeps the messages for a group whose members acknowledge them.

@@ -163,6 +163,12 @@ impl Subscribers {
         self.handled.as_deref().map(Members::values).unwrap_or_default()
     }
 
+    /// Returns whether this exact receiver is in a lane. Unlike [`Self::has`], it distinguishes a client from its stand-in.
+    pub fn has_receiver(&self, receiver: &Client) -> bool {
+        let mut found = self.lanes.iter().filter_map(|lane| lane.clients.get(&receiver.key));
+        found.any(|client| std::ptr::eq(&**client, receiver))
+    }
+
     /// Whether a client is in a lane.
     pub fn has(&self, client: &Client) -> bool {
         self.lanes.iter().any(|lane| lane.clients.contains_key(&client.key))

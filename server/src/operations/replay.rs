@@ -265,8 +265,8 @@ impl Replay {
         if stand_in.outbox.is_overflowed() {
             return false;
         }
-        let new = std::mem::take(&mut self.new);
-        for subscription in &new {
+        // `send` needs `self.new` to label each message with its pattern and filter.
+        for subscription in &self.new.clone() {
             let first = || {
                 for line in stand_in.outbox.take().split(|byte| *byte == b'\n') {
                     if let Ok(Incoming::Event(Event::Message(message))) = Incoming::parse(line) {
@@ -276,7 +276,6 @@ impl Replay {
             };
             asker.server.hub.channels.join(client, subscription, first);
         }
-        self.new = new;
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
             let notice =

@@ -1,0 +1,112 @@
+//! Messages that are published while a subscription switches from replay to live delivery.
+
+use hubbub_tests::program::hubbub_command;
+use hubbub_tests::{Encoding, Hub, Program};
+use serde_json::{json, Value};
+use std::sync::mpsc::{channel, TryRecvError};
+
+/// Switches per test. Only some of them coincide with a publish.
+const ROUNDS: usize = 40;
+
+/// Runs `test` while several clients publish to the durable channel `k.a`.
+fn under_load(test: impl FnOnce(&Hub)) {
+    let hub = Hub::with(["--keep", "k.>=1d"]);
+    hub.operator().ask("publish k.a first").ok();
+    std::thread::scope(|scope| {
+        let _stop_on_drop = [(); 3].map(|()| {
+            let (stop, stopped) = channel::<()>();
+            let mut publisher = hub.client(Encoding::Json);
+            scope.spawn(move || {
+                while stopped.try_recv() == Err(TryRecvError::Empty) {
+                    publisher.ask("publish k.a x").ok();
+                }
+            });
+            stop
+        });
+        test(&hub);
+    });
+}
+
+/// Returns the id and the sequence number of the latest message.
+fn latest(hub: &Hub) -> (String, u64) {
+    let history = hub.client(Encoding::Json).ask("history k.a 1");
+    let message = &history.json()["messages"][0];
+    (message["id"].as_str().unwrap().to_owned(), message["seq"].as_u64().unwrap())
+}
+
+#[track_caller]
+fn assert_contiguous(mut seqs: Vec<u64>) {
+    // A message may be read from the database just before it is delivered live.
+    seqs.sort_unstable();
+    assert_eq!(seqs.windows(2).find(|pair| pair[1] > pair[0] + 1), None);
+}
+
+#[test]
+fn every_replayed_message_names_its_pattern() {
+    under_load(|hub| {
+        for _ in 0..ROUNDS {
+            let mut client = hub.client(Encoding::Json);
+            client.ask(&format!("subscribe k.> since={}", latest(hub).0)).ok();
+            for event in client.events_so_far() {
+                assert_eq!(event.get("via"), "k.>");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_replay_and_an_overlapping_live_subscription_are_both_complete() {
+    under_load(|hub| {
+        for [live, replayed] in [["k.a", "k.>"], ["k.>", "k.a"], ["k.*", "k.>"]].repeat(ROUNDS / 2) {
+            let mut socket = hub.socket();
+            let (since, seq) = latest(hub);
+            let first = json!({"op": "subscribe", "channel": live});
+            let second = json!({"op": "subscribe", "channel": replayed, "since": since, "id": 1});
+            socket.send(format!("{first}\n{second}\n"));
+            let mut lines = std::iter::repeat_with(|| socket.must_line().parse::<Value>().unwrap());
+
+            // Until the reply, a message belongs to the subscription that it names. After that, it belongs to both.
+            let (mut of_live, mut of_replay) = (Vec::new(), vec![seq]);
+            for message in lines.by_ref().take_while(|line| line["re"] != 1) {
+                let is_live = message["via"].as_str().unwrap_or("k.a") == live;
+                let seqs = if is_live { &mut of_live } else { &mut of_replay };
+                seqs.push(message["seq"].as_u64().unwrap());
+            }
+            let next = lines.next().unwrap()["seq"].as_u64().unwrap();
+            for mut seqs in [of_live, of_replay] {
+                seqs.push(next);
+                assert_contiguous(seqs);
+            }
+        }
+    });
+}
+
+#[test]
+fn the_filter_of_an_http_stream_applies_during_the_switch() {
+    under_load(|hub| {
+        for _ in 0..ROUNDS {
+            let path = format!("/k.a/json?poll=1&priority=5&since={}", latest(hub).0);
+            let body = hub.stream(&path, &[]).rest_lines().concat();
+            assert!(!body.contains("message"), "{body}");
+        }
+    });
+}
+
+#[test]
+fn resuming_a_pattern_prints_every_durable_message() {
+    under_load(|hub| {
+        let state = tempfile::tempdir().unwrap();
+        let mut printed = 0;
+        for _ in 0..ROUNDS / 4 {
+            // More than the backlog, so that the run reaches live delivery.
+            let count = latest(hub).1 + 200 - printed;
+            let mut command = hubbub_command();
+            command.env("XDG_STATE_HOME", state.path()).args(["--server", &hub.addr().to_string()]);
+            command.args(format!("sub k.> --json --resume x --since 1h --count {count}").split(' '));
+            for message in Program::start(command).finish().json() {
+                printed += 1;
+                assert_eq!(message["seq"], printed, "{message}");
+            }
+        }
+    });
+}
