@@ -4,6 +4,7 @@
 pub mod escape;
 mod head;
 pub mod json;
+pub mod lossy;
 pub mod scan;
 pub mod text;
 

@@ -128,7 +128,7 @@ fn a_wrong_line_is_named_and_those_before_it_are_published() {
     let mut reader = hub.client(Encoding::Json);
     reader.ask("subscribe ops").ok();
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-"]);
-    program.feed(b"one\ntwo\n\xff\xfe\nfour\n");
+    program.feed(format!("one\ntwo\n{}\nfour\n", "x".repeat(2 << 20)));
     let failed = program.finish();
     assert!(failed.failed(2).contains("line 3") && failed.stderr.contains("2 messages"), "{failed:?}");
     assert_eq!(reader.events_so_far().len(), 2);

@@ -7,6 +7,7 @@ use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use futures::future::{select, Either};
 use futures::{try_join, AsyncRead, AsyncReadExt, AsyncWriteExt};
+use hubbub_shared::encoding::lossy;
 use rustix::process::{kill_process_group, Pid, Signal};
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -138,7 +139,7 @@ async fn read_tail(from: Option<impl AsyncRead + Unpin>) -> Option<String> {
 }
 
 fn last_line(bytes: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(bytes);
+    let text = lossy::decode(bytes);
     text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
 }
 

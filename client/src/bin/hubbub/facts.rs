@@ -4,6 +4,7 @@
 use crate::connect::{Globals, Lost};
 use crate::exit::Failure;
 use crate::table::{facts, lasted};
+use crate::words::free_text;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{ClientInfo, StatsReply, TextReply, TopicReply};
 use hubbub_shared::encoding::escape::shown;
@@ -96,7 +97,7 @@ pub struct CreateArgs {
     /// The channel
     channel: String,
     /// How long its messages are kept, as keep=TIME, and its topic
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
     topic: Vec<String>,
 }
 
@@ -143,7 +144,7 @@ pub struct TopicArgs {
     /// The channel
     channel: String,
     /// The new topic
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
     topic: Vec<String>,
 }
 
@@ -171,7 +172,7 @@ Examples:
   hubbub reverse 'Grüße, Welt'")]
 pub struct ReverseArgs {
     /// The text
-    #[arg(required = true, allow_hyphen_values = true)]
+    #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
 }
 
@@ -202,7 +203,7 @@ Examples:
 Only admins can set the server's greeting. To set your own greeting, run hubbub --name bob and type /welcome TEXT.")]
 pub struct WelcomeArgs {
     /// The new greeting
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
     /// Whose greeting
     #[arg(long, value_enum, default_value = "server")]

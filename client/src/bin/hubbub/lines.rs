@@ -3,6 +3,7 @@
 
 use crate::exit::Failure;
 use async_channel::{Receiver, Sender};
+use hubbub_shared::encoding::lossy;
 use std::io::Read;
 
 /// The longest line: the hub takes no longer payload in any encoding.
@@ -23,12 +24,20 @@ pub fn of_stdin() -> Receiver<Batch> {
     receiver
 }
 
+/// Reads all of standard input as text ([`lossy::decode`]). Fails only on an I/O error.
+pub fn read_stdin() -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    let read = std::io::stdin().read_to_end(&mut bytes);
+    read.map_err(|e| Failure::local(format!("cannot read standard input: {e}")))?;
+    Ok(lossy::decode(&bytes).into_owned())
+}
+
 fn pump(mut input: impl Read, sender: &Sender<Batch>) {
     let mut splitter = Splitter::default();
     let mut buffer = vec![0; READ_SIZE];
     loop {
         let (batch, ended) = match input.read(&mut buffer) {
-            Ok(0) => (splitter.finish(), true),
+            Ok(0) => (Ok(splitter.finish()), true),
             Ok(n) => (splitter.push(&buffer[..n]), false),
             Err(e) if e.kind() == std::io::ErrorKind::Interrupted => continue,
             Err(e) => (Err(Failure::local(format!("cannot read standard input: {e}"))), true),
@@ -66,18 +75,18 @@ impl Splitter {
         let last = pieces.next_back().unwrap_or_default();
         for piece in pieces {
             self.take(piece)?;
-            self.complete()?;
+            self.complete();
         }
         self.take(last)?;
         Ok(std::mem::take(&mut self.lines))
     }
 
     /// The last line, where it has no end.
-    fn finish(&mut self) -> Batch {
+    fn finish(&mut self) -> Vec<String> {
         if !self.partial.is_empty() {
-            self.complete()?;
+            self.complete();
         }
-        Ok(std::mem::take(&mut self.lines))
+        std::mem::take(&mut self.lines)
     }
 
     fn take(&mut self, piece: &[u8]) -> Result<(), Failure> {
@@ -90,16 +99,14 @@ impl Splitter {
         Ok(())
     }
 
-    fn complete(&mut self) -> Result<(), Failure> {
+    fn complete(&mut self) {
         self.number += 1;
         let mut line = std::mem::take(&mut self.partial);
         if line.last() == Some(&b'\r') {
             line.pop();
         }
-        let line = String::from_utf8(line)
-            .map_err(|_| Failure::local(format!("line {} of standard input is not UTF-8", self.number)))?;
+        let line = String::from_utf8(line).unwrap_or_else(|e| lossy::decode(e.as_bytes()).into_owned());
         self.lines.push(line);
-        Ok(())
     }
 }
 
@@ -140,10 +147,8 @@ mod tests {
 
     #[test]
     fn a_bad_line_is_named_and_the_lines_before_it_are_kept() {
-        let (lines, complaint) = read(b"one\ntwo\n\xff\nfour\n");
+        let (lines, complaint) = read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE + 1)).as_bytes());
         assert_eq!(lines, ["one", "two"]);
-        assert_eq!(complaint.as_deref(), Some("line 3 of standard input is not UTF-8"));
-        let (_, complaint) = read(&[b'x'; MAX_LINE + 1]);
-        assert!(complaint.is_some_and(|c| c.starts_with("line 1 of standard input is longer")));
+        assert!(complaint.is_some_and(|c| c.starts_with("line 3 of standard input is longer")));
     }
 }

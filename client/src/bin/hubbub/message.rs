@@ -2,13 +2,14 @@
 
 use crate::connect::Globals;
 use crate::exit::Failure;
+use crate::lines;
 use crate::link::{Link, PATIENCE};
 use crate::output::Output;
 use crate::publish::{not_json, payload};
 use crate::show;
+use crate::words::free_text;
 use clap::Args;
 use hubbub_shared::encoding::escape::shown;
-use std::io::Read;
 
 /// Send a message to one client
 #[derive(Debug, Args)]
@@ -21,7 +22,7 @@ pub struct MsgArgs {
     /// The client's name, or NAME@SERVER in a cluster
     to: String,
     /// The message; `-` sends all of standard input
-    #[arg(required = true, allow_hyphen_values = true)]
+    #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
 }
 
@@ -61,7 +62,7 @@ pub struct RequestArgs {
     /// The service
     service: String,
     /// The request; `-` sends all of standard input
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
     /// Print the response without escapes
     #[arg(long, conflicts_with = "json")]
@@ -90,9 +91,7 @@ fn text(words: &[String]) -> Result<String, Failure> {
     if words != ["-"] {
         return Ok(words.join(" "));
     }
-    let mut text = String::new();
-    let read = std::io::stdin().lock().read_to_string(&mut text);
-    read.map_err(|e| Failure::local(format!("standard input cannot be sent: {e}")))?;
+    let mut text = lines::read_stdin()?;
     if text.ends_with('\n') {
         text.pop();
     }

@@ -14,14 +14,16 @@ use crate::schedules::{self, When};
 use crate::show;
 use crate::template::{self, Scene};
 use crate::units::{duration, some_number};
+use crate::words::free_text;
 use async_io::Timer;
 use chrono::Utc;
+use clap::builder::TypedValueParser;
 use clap::Args;
 use futures::FutureExt;
 use hubbub_shared::notification::{self, PRIORITIES};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -49,10 +51,10 @@ pub struct PubArgs {
     channel: String,
     /// The message; `-` publishes each line of standard input; without TEXT, all of standard input is one
     /// message
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
     /// Add a header; can be repeated
-    #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = header)]
+    #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| header(&text)))]
     headers: Vec<(String, String)>,
     /// The channel for replies
     #[arg(long, value_name = "CHANNEL")]
@@ -89,19 +91,19 @@ pub struct PubArgs {
 #[command(next_help_heading = "How it is shown")]
 struct Look {
     /// A title
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", value_parser = free_text())]
     title: Option<String>,
     /// min, low, default, high or max; the last two ring
     #[arg(long, value_name = "PRIORITY", value_parser = priority)]
     priority: Option<String>,
     /// A tag; can be repeated
-    #[arg(long = "tag", value_name = "WORD", value_delimiter = ',')]
+    #[arg(long = "tag", value_name = "WORD", value_delimiter = ',', value_parser = free_text())]
     tags: Vec<String>,
     /// What a click opens
-    #[arg(long, value_name = "URL", value_parser = url)]
+    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| url(&text)))]
     click: Option<String>,
     /// A picture
-    #[arg(long, value_name = "URL", value_parser = url)]
+    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| url(&text)))]
     icon: Option<String>,
     /// TEXT is Markdown
     #[arg(long)]
@@ -166,14 +168,10 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
 
 /// Standard input as one message, without the line end that `echo` and editors leave.
 fn whole_stdin() -> Result<String, Failure> {
-    let mut stdin = std::io::stdin().lock();
-    if stdin.is_terminal() {
+    if std::io::stdin().is_terminal() {
         return Err(Failure::local("nothing to publish: give TEXT, or - for the lines of standard input"));
     }
-    let mut text = String::new();
-    stdin
-        .read_to_string(&mut text)
-        .map_err(|e| Failure::local(format!("standard input cannot be published: {e}")))?;
+    let text = lines::read_stdin()?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
     match text.strip_suffix('\r').unwrap_or(text) {
         "" => Err(Failure::local("nothing to publish: standard input is empty")),

@@ -16,6 +16,7 @@ use futures::{FutureExt, StreamExt};
 use hubbub_client::{Error, IncomingRequest, Requests};
 use hubbub_shared::encoding::escape::shown;
 use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::limits::{Limits, MAX_REQUEST_TIMEOUT};
 use serde_json::value::RawValue;
 use std::num::NonZeroUsize;
@@ -151,8 +152,7 @@ fn reading(ended: Ended, json: bool) -> Result<Answer, String> {
         let status = status_in_words(ended.status);
         return Err(ended.complaint.unwrap_or_else(|| format!("the command ended with {status}")));
     }
-    let mut text =
-        String::from_utf8(ended.stdout).map_err(|_| "the command's answer is not UTF-8".to_owned())?;
+    let mut text = lossy::decode(&ended.stdout).into_owned();
     if json {
         return serde_json::from_str(text.trim())
             .map(Answer::Json)
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(read(0, b" {\"a\":1}\n", None, true).as_deref(), Ok("{\"a\":1}"));
         assert_eq!(read(2, b"a", Some("no such file"), false), Err("no such file".into()));
         assert_eq!(read(2, b"a", None, false), Err("the command ended with exit code 2".into()));
-        assert!(read(0, b"\xff", None, false).is_err_and(|e| e.contains("UTF-8")));
+        assert_eq!(read(0, b"T\xfcr", None, false).as_deref(), Ok("Tür"));
         assert!(read(0, b"{", None, true).is_err_and(|e| e.contains("JSON")));
     }
 }

@@ -1,8 +1,15 @@
 //! Tells options from text on a command line, for commands that take a text: `hubbub pub ops '-5 degrees'` has no
 //! option `-5`. clap alone would refuse that text, or take the options after a text for a part of it.
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, Command};
+use hubbub_shared::encoding::lossy;
 use std::ffi::OsString;
+
+/// Returns the parser for free-text arguments, which accepts invalid UTF-8 ([`lossy::decode`]).
+pub fn free_text() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().map(|word| lossy::decode(word.as_encoded_bytes()).into_owned())
+}
 
 /// Moves the options of a command that takes a text before its other words, with `--` between them. Such a command
 /// has a positional argument that allows hyphens. The words of all others stay as they are.
@@ -12,13 +19,13 @@ pub fn sort(mut table: Command, words: impl IntoIterator<Item = OsString>) -> Ve
     let mut sorted: Vec<OsString> = words.next().into_iter().collect();
     let (mut command, mut text) = (&table, Vec::new());
     while let Some(word) = words.next() {
-        let typed = word.to_str().unwrap_or_default();
+        let typed = word.to_string_lossy();
         let is_end = typed == "--";
-        if let Some(takes_next) = option(command, typed, !text.is_empty()).filter(|_| !is_end) {
+        if let Some(takes_next) = option(command, &typed, !text.is_empty()).filter(|_| !is_end) {
             sorted.push(word);
             sorted.extend(words.by_ref().take(usize::from(takes_next)));
         } else if std::ptr::eq(command, &table) {
-            let found = table.find_subcommand(typed);
+            let found = table.find_subcommand(&word);
             sorted.push(word);
             match found.filter(|found| found.get_positionals().any(Arg::is_allow_hyphen_values_set)) {
                 Some(found) => command = found,

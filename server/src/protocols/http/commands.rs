@@ -3,8 +3,8 @@
 
 use super::problem::Problem;
 use super::request::Request;
-use hubbub_shared::command::{Command, Spoken, Value, Verb, MAX_ARGS, VERBS};
-use hubbub_shared::encoding::json;
+use hubbub_shared::command::{Command, Kind, Spoken, Value, Verb, MAX_ARGS, VERBS};
+use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::Op;
 use std::borrow::Cow;
 
@@ -103,7 +103,11 @@ impl<'a> Arguments<'a> {
             }
             return Ok(Arguments::Words(words));
         }
-        let body = std::str::from_utf8(body).map_err(|_| Problem::new(40011, "the body is not UTF-8"))?;
+        let body = if verb.args.iter().any(|arg| arg.kind == Kind::Data) {
+            lossy::decode(body)
+        } else {
+            std::str::from_utf8(body).map_err(|_| Problem::new(40011, "the body is not UTF-8"))?.into()
+        };
         let Some(rest) = body.trim().strip_prefix('{') else {
             return Err(Problem::new(40024, "the body must be a JSON object with the arguments"));
         };

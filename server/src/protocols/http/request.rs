@@ -2,6 +2,7 @@
 
 use super::problem::Problem;
 use base64::prelude::{Engine, BASE64_STANDARD};
+use hubbub_shared::encoding::lossy;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
@@ -224,10 +225,7 @@ pub fn is_yes(text: &str) -> bool {
 
 /// The text of a header. Some clients send UTF-8, some Latin-1, and some encoded words (RFC 2047).
 fn header_text(value: &[u8]) -> Cow<'_, str> {
-    let text = match std::str::from_utf8(value) {
-        Ok(text) => Cow::Borrowed(text.trim()),
-        Err(_) => Cow::Owned(value.iter().map(|byte| char::from(*byte)).collect()),
-    };
+    let text = lossy::decode(value.trim_ascii());
     if !text.contains("=?") {
         return text;
     }

@@ -47,7 +47,8 @@ fn split(text: &str) -> Result<Vec<Vec<String>>, String> {
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         match (quote, letter) {
-            (Some(_), '\\') => part.extend(letters.next()),
+            // As in ntfy, only the enclosing quote can be escaped. Any other backslash is literal.
+            (Some(end), '\\') if letters.as_str().starts_with(end) => part.extend(letters.next()),
             (Some(end), _) if letter == end => quote = None,
             (None, '"' | '\'') if part.trim().is_empty() || part.ends_with('=') => quote = Some(letter),
             (None, ',' | ';') => {

@@ -5,6 +5,7 @@ use super::super::problem::Problem;
 use super::super::request::{is_yes, Request};
 use super::{actions, message, template};
 use base64::prelude::{Engine, BASE64_STANDARD};
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::{self, Attachment};
 use serde_json::{Map, Value};
@@ -88,6 +89,8 @@ impl<'a> Fields<'_, 'a> {
         }
         match field {
             "priority" => self.request.priority(),
+            // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON has its own.
+            "message" => self.request.parameter(names(field)).map(|text| text.replace("\\n", "\n").into()),
             _ => self.request.parameter(names(field)),
         }
     }
@@ -107,7 +110,7 @@ pub fn read_json<'a>(request: &Request<'a>, body: &[u8]) -> Result<Publication<'
     if body.len() > MAX_JSON {
         return Err(Problem::new(41303, format!("the JSON of a message may have at most {MAX_JSON} bytes")));
     }
-    let json: Map<String, Value> = serde_json::from_slice(body)
+    let json: Map<String, Value> = serde_json::from_str(&lossy::decode(body))
         .map_err(|error| Problem::new(40024, format!("the body is not a JSON object: {error}")))?;
     let is_right = |(name, value): (&String, &Value)| match name.as_str() {
         "priority" => value.is_number() || value.is_null(),
@@ -187,7 +190,7 @@ fn build<'a>(
     }
     publication.at = get("delay").map(Cow::into_owned);
 
-    let message = get("message").map(|text| text.replace("\\n", "\n"));
+    let message = get("message").map(Cow::into_owned);
     let is_push = get("unifiedpush").is_some_and(|text| is_yes(&text))
         || fields.request.header("content-encoding") == Some("aes128gcm");
     if is_push {
@@ -213,7 +216,13 @@ fn build<'a>(
     }
     let filename = get("filename").filter(|_| !publication.headers.contains_key("attachment"));
     let body = match (filename, body.len() > MAX_TEXT) {
-        (None, false) => into_text(body).map_err(|bytes| (None, bytes)),
+        (None, false) => into_text(body).or_else(|bytes| {
+            if lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none() {
+                Ok(lossy::decode(&bytes).into_owned().into())
+            } else {
+                Err((None, bytes))
+            }
+        }),
         (filename, _) => Err((filename, body)),
     };
     let text = match body {

@@ -2,6 +2,7 @@
 //! with a template such as `{{.alert.name}} is {{.status}}`.
 
 use super::super::problem::Problem;
+use hubbub_shared::encoding::lossy;
 use serde_json::Value;
 
 /// The longest message. A guess: what a phone shows.
@@ -21,7 +22,7 @@ pub struct Filled {
 /// Fills a template. `name` is the value of the parameter: a known program, or `yes` if the title and the text are templates
 /// themselves.
 pub fn fill(name: &str, title: Option<&str>, text: Option<&str>, body: &[u8]) -> Result<Filled, Problem> {
-    let json: Value = serde_json::from_slice(body)
+    let json: Value = serde_json::from_str(&lossy::decode(body))
         .map_err(|error| Problem::new(40042, format!("a template needs a JSON body: {error}")))?;
     let mut filled = match name {
         "grafana" => grafana(&json),
