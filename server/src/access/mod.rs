@@ -7,9 +7,11 @@ pub mod operator;
 pub mod records;
 pub mod rules;
 mod secrets;
+mod view;
 
 pub use attempts::network;
 pub use secrets::{hash_password, matches_password, name_token, new_token, unguessable, Recent};
+pub use view::{View, Viewer};
 
 use attempts::Attempts;
 use event_listener::Event;
@@ -218,7 +220,12 @@ impl Access {
         let is_own = || {
             login.and_then(|login| login.account.as_deref()).is_some_and(|own| own.eq_ignore_ascii_case(name))
         };
-        kind == Kind::Person && is_own() || self.may(login, None, Right::Read, kind, name).is_ok()
+        if self.is_plain() || is_hubs_own(name) {
+            return self.may(login, None, Right::Read, kind, name).is_ok();
+        }
+        // Not `may`: explaining a refusal is too slow to do for every hidden row.
+        let is_allowed = |subject| self.decide(&self.known.read(), login, Right::Read, &subject).is_ok();
+        kind == Kind::Person && is_own() || Subject::new(kind, name).is_ok_and(is_allowed)
     }
 
     /// The rule by which a caller may do something, or the one by which it may not.

@@ -5,6 +5,7 @@
 use super::frame;
 use super::peer::Peer;
 use super::questions::{self, Answer, Answered, Question};
+use crate::access::Access;
 use crate::services::{self, Asked, Finished, NewQuestion, RemoteRequest, ReplyTo, Services};
 use hubbub_hub::{Batch, Hub, Remote};
 use hubbub_shared::encoding::Payload;
@@ -43,6 +44,7 @@ impl Answers {
 pub fn answer(
     hub: &Hub,
     services: &Services,
+    access: &Arc<Access>,
     peer: &Arc<Peer>,
     request: &RemoteRequest<'_>,
     batch: &mut Batch,
@@ -52,7 +54,7 @@ pub fn answer(
         .map_err(|e| Refusal::new(Code::BadArgument, format!("{} cannot answer that: {e}", hub.name)));
     let deadline = batch.now.instant + request.within;
     let is_long = question.as_ref().is_ok_and(Question::is_long);
-    match question.and_then(|question| questions::answer(question, &peer.origin)) {
+    match question.and_then(|question| questions::answer(question, &peer.origin, access)) {
         Err(refusal) => send(peer, request.id, Err(&refusal), batch),
         Ok(answer) if is_long => {
             peer.answers.lock().waiting.push_back(Waiting { id: request.id, deadline, answer });

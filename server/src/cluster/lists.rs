@@ -2,6 +2,7 @@
 //! servers. Called for a client ([`crate::operations`]) or for another server ([`super::answers`]). Never
 //! sends anything.
 
+use crate::access::View;
 use crate::services::{message_bytes, Answers, Page, Services};
 use hubbub_hub::{Batch, Channel, Client, Hub, Past, Record, Since, Source, Stamp};
 use hubbub_shared::access::Kind as About;
@@ -69,13 +70,16 @@ impl Rows<ClientInfo> {
         &mut self,
         clients: &mut impl Iterator<Item = C>,
         row: impl Fn(&C) -> Option<ClientInfo>,
+        view: &View,
         hub: &Hub,
         batch: &mut Batch,
     ) -> bool {
         while !self.truncated && !batch.is_long() {
             let Some(client) = clients.next() else { return true };
             match row(&client) {
-                Some(row) => {
+                Some(mut row) => {
+                    batch.worked(LOOK * row.channels.len());
+                    row.channels.retain(|name| view.shows(About::Channel, name));
                     let bytes = row_bytes(&row);
                     self.push(row, bytes, &hub.limits, batch);
                 }
@@ -92,7 +96,7 @@ impl Rows<ClientInfo> {
 }
 
 /// The clients of this server: `open` ones, `closed` ones, or `all`.
-pub fn clients(state: &str, matching: Option<String>, limit: usize) -> Listing<ClientsReply> {
+pub fn clients(state: &str, matching: Option<String>, limit: usize, view: View) -> Listing<ClientsReply> {
     let (has_open, has_closed) = (state != "closed", state != "open");
     let mut rows = Rows::new(limit.min(MAX_LIST_ROWS));
     let mut found = None;
@@ -104,17 +108,20 @@ pub fn clients(state: &str, matching: Option<String>, limit: usize) -> Listing<C
             (open.into_iter(), closed.into_iter())
         });
         let now = batch.now;
-        let wanted = |name: &str| matching.as_deref().is_none_or(|pattern| glob(pattern, name));
+        let wanted = |name: &str| {
+            matching.as_deref().is_none_or(|pattern| glob(pattern, name)) && view.shows(About::Person, name)
+        };
         let open_row =
             |client: &Arc<Client>| wanted(client.name().as_str()).then(|| client.info(&hub.name, now));
         let closed_row = |info: &Arc<ClientInfo>| wanted(&info.name).then(|| ClientInfo::clone(info));
-        let is_done = rows.fill(open, open_row, hub, batch) && rows.fill(closed, closed_row, hub, batch);
+        let is_done =
+            rows.fill(open, open_row, &view, hub, batch) && rows.fill(closed, closed_row, &view, hub, batch);
         is_done.then(|| Some(rows.take()))
     })
 }
 
 /// The clients of this server that receive a channel's messages.
-pub fn who(channel: String) -> Listing<ClientsReply> {
+pub fn who(channel: String, view: View) -> Listing<ClientsReply> {
     let mut rows = Rows::new(MAX_LIST_ROWS);
     let mut sources = None;
     let mut found = BTreeMap::new();
@@ -136,12 +143,12 @@ pub fn who(channel: String) -> Listing<ClientsReply> {
         }
         let now = batch.now;
         let row = |client: &Arc<Client>| Some(client.info(&hub.name, now));
-        rows.fill(receivers.as_mut()?, row, hub, batch).then(|| Some(rows.take()))
+        rows.fill(receivers.as_mut()?, row, &view, hub, batch).then(|| Some(rows.take()))
     })
 }
 
 /// The channels of this server, in alphabetical order. Without a pattern, those of the hub are left out.
-pub fn channels(pattern: Option<Pattern>) -> Listing<ChannelsReply> {
+pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> {
     let text = pattern.as_ref().map_or("", Pattern::as_str);
     // All that it covers begin like this, so they are next to each other.
     let prefix = text[..text.find(['*', '>']).unwrap_or(text.len())].to_owned();
@@ -161,7 +168,9 @@ pub fn channels(pattern: Option<Pattern>) -> Listing<ChannelsReply> {
                 break;
             }
             last = channel.name.clone();
-            if pattern.as_ref().is_none_or(|pattern| pattern.matches(&channel.name)) {
+            if pattern.as_ref().is_none_or(|pattern| pattern.matches(&channel.name))
+                && view.shows(About::Channel, &channel.name)
+            {
                 let row = ChannelInfo {
                     name: channel.name.to_string(),
                     topic: channel.topic().map(|t| t.text).unwrap_or_default(),
@@ -317,7 +326,7 @@ pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) {
 }
 
 /// The services offered on this server, in alphabetical order.
-pub fn services() -> Listing<ServicesReply> {
+pub fn services(view: View) -> Listing<ServicesReply> {
     let mut rows = Rows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = "".into();
     Box::new(move |hub, services, batch| {
@@ -331,7 +340,9 @@ pub fn services() -> Listing<ServicesReply> {
             for service in part.into_iter().filter_map(|(_, service)| service) {
                 let bytes = service_bytes(&service);
                 batch.worked(LOOK_AT_SERVICE);
-                rows.push(service, bytes, &hub.limits, batch);
+                if view.shows(About::Service, &service.name) {
+                    rows.push(service, bytes, &hub.limits, batch);
+                }
             }
         }
         let services = std::mem::take(&mut rows.rows);

@@ -335,7 +335,7 @@ impl Peers {
             Frame::Adopt => {}
             Frame::Run(run) => deliver(hub, peer, &run, batch),
             Frame::Request(request) if request.service == ASK_SERVER => {
-                answers::answer(hub, &self.services, peer, &request, batch)
+                answers::answer(hub, &self.services, &self.access, peer, &request, batch)
             }
             Frame::Request(request) => {
                 let server: Arc<dyn RemoteServer> = peer.clone();

@@ -5,6 +5,7 @@
 use super::groups;
 use super::lists::{self, Listing};
 use super::schedules;
+use crate::access::{Access, View, Viewer};
 use crate::services::{Finish, Finished, LookUp, Services};
 use hubbub_hub::once::Taken;
 use hubbub_hub::{Batch, Client, Hub, Since, Stamp};
@@ -100,6 +101,8 @@ pub enum Question {
     },
     /// Answered when everything sent before has arrived.
     Sync,
+    /// A list, restricted to the rows that a caller may see.
+    Filtered(Viewer, Box<Question>),
 }
 
 /// Messages with keys that a server knows.
@@ -152,6 +155,14 @@ pub struct Delivered {
 }
 
 impl Question {
+    /// Adds the caller's ACL filter if the other server truncates this list.
+    pub fn filtered(self, view: &View) -> Question {
+        match (&self, view.viewer()) {
+            (Question::History { .. } | Question::Groups, _) | (_, None) => self,
+            (_, Some(viewer)) => Question::Filtered(viewer, Box::new(self)),
+        }
+    }
+
     /// Whether the answer may be long. Such answers wait until the link has room for them.
     pub fn is_long(&self) -> bool {
         !matches!(
@@ -198,13 +209,18 @@ pub enum Answered {
 }
 
 /// How to answer another server's question with this server's data.
-pub fn answer(question: Question, origin: &Arc<str>) -> Result<Answer, Refusal> {
+pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Result<Answer, Refusal> {
+    let (question, view) = match question {
+        Question::Filtered(viewer, question) => (*question, View::remote(access, viewer)),
+        question => (question, View::default()),
+    };
     Ok(match question {
-        Question::Clients { state, matching, limit } => listed(lists::clients(&state, matching, limit)),
+        Question::Filtered(..) => return Err(Refusal::bad_argument("a list has at most one filter")),
+        Question::Clients { state, matching, limit } => listed(lists::clients(&state, matching, limit, view)),
         Question::Channels { matching } => {
-            listed(lists::channels(matching.as_deref().map(Pattern::parse).transpose()?))
+            listed(lists::channels(matching.as_deref().map(Pattern::parse).transpose()?, view))
         }
-        Question::Who { channel } => listed(lists::who(channel)),
+        Question::Who { channel } => listed(lists::who(channel, view)),
         Question::History { channel, limit, since } => Box::new(move |hub, _, batch| {
             let (mut here, is_whole) = lists::history(hub, &channel, limit, since, batch);
             if is_whole || hub.channels.order.origin().is_some() {
@@ -241,9 +257,9 @@ pub fn answer(question: Question, origin: &Arc<str>) -> Result<Answer, Refusal> 
                 )))
             })
         }
-        Question::Services => listed(lists::services()),
+        Question::Services => listed(lists::services(view)),
         Question::Schedules { matching } => {
-            listed(schedules::schedules(matching.as_deref().map(Pattern::parse).transpose()?))
+            listed(schedules::schedules(matching.as_deref().map(Pattern::parse).transpose()?, view))
         }
         Question::Cancel { id, by } => Box::new(move |hub, services, _| {
             let found = match schedules::cancel(hub, id, by.as_deref()) {

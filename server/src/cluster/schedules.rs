@@ -2,6 +2,7 @@
 //! cancelling. Called for a client ([`crate::operations`]) or for another server ([`super::questions`]).
 
 use super::lists::{cut, Listing, May, Merge, Rows, LOOK};
+use crate::access::View;
 use hubbub_hub::{Hub, Scheduled, Stamp};
 use hubbub_shared::access::Kind as About;
 use hubbub_shared::encoding::json;
@@ -16,7 +17,7 @@ use serde_json::value::RawValue;
 const PART: usize = 64;
 
 /// The schedules of this server for the channels that a pattern covers, the first due first.
-pub fn schedules(pattern: Option<Pattern>) -> Listing<SchedulesReply> {
+pub fn schedules(pattern: Option<Pattern>, view: View) -> Listing<SchedulesReply> {
     let mut rows = Rows::new(MAX_LIST_ROWS);
     let mut last = (i64::MIN, MessageId::default());
     Box::new(move |hub, _, batch| {
@@ -28,7 +29,10 @@ pub fn schedules(pattern: Option<Pattern>) -> Listing<SchedulesReply> {
             let Some(end) = part.last() else { break };
             last = (end.due_ms, end.id);
             batch.worked(LOOK * part.len());
-            let is_wanted = |one: &Scheduled| pattern.as_ref().is_none_or(|p| p.matches(&one.channel));
+            let is_wanted = |one: &Scheduled| {
+                pattern.as_ref().is_none_or(|p| p.matches(&one.channel))
+                    && view.shows(About::Channel, &one.channel)
+            };
             for row in part.iter().filter(|one| is_wanted(one)).filter_map(|one| row(one, hub)) {
                 let bytes = row_bytes(&row);
                 rows.push(row, bytes, &hub.limits, batch);

@@ -33,7 +33,7 @@ const SUBSCRIBED: usize = 512;
 pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
     let matching = call.command.text("match")?.map(|p| p.into_owned());
     let pattern = matching.as_deref().map(Pattern::parse).transpose()?;
-    gather(call, Question::Channels { matching }, lists::channels(pattern), true, None)
+    gather(call, Question::Channels { matching }, |view| lists::channels(pattern, view), true, None)
 }
 
 pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
@@ -356,8 +356,7 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.required("channel")?;
     let channel = channel_str(&name)?.to_owned();
-    let here = lists::who(channel.clone());
-    gather(call, Question::Who { channel }, here, true, None)
+    gather(call, Question::Who { channel: channel.clone() }, |view| lists::who(channel, view), true, None)
 }
 
 /// Reads the argument `since` or `after`.
@@ -398,5 +397,5 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     // Events about a server are published and stored on that server only.
     let is_about_all = !is_servers_own(&channel) && !super::durable::is_shared(&channel, &call.server.hub);
     let question = Question::History { channel, limit, since };
-    gather(call, question, Box::new(move |_, _, _| Some(here.take())), is_about_all, look_up)
+    gather(call, question, |_| Box::new(move |_, _, _| Some(here.take())), is_about_all, look_up)
 }

@@ -205,9 +205,8 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
         return Err(Refusal::new(Code::TooLarge, message));
     }
     let limit = command.number("limit")?.map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
-    let here = lists::clients(state, matching.clone(), limit);
-    let question = Question::Clients { state: state.to_owned(), matching, limit };
-    gather(call, question, here, scope != Some("server"), None)
+    let question = Question::Clients { state: state.to_owned(), matching: matching.clone(), limit };
+    gather(call, question, |view| lists::clients(state, matching, limit, view), scope != Some("server"), None)
 }
 
 pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {

@@ -1,7 +1,7 @@
 //! What every operation works with: the parts of the server, the caller, and collecting a reply from several
 //! servers.
 
-use crate::access::Access;
+use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::cluster::ServerManager;
@@ -277,17 +277,19 @@ fn reply_later(
 pub fn gather<L: Merge + Default>(
     call: Call<'_>,
     question: Question,
-    mut here: Listing<L>,
+    here: impl FnOnce(View) -> Listing<L>,
     is_about_all: bool,
     mut look_up: Option<LookUp>,
 ) -> Result<Outcome> {
+    let mut here = here(View::new(&call.server.access, call.caller.login.clone()));
     in_parts(call, move |asker| {
         let mut list = here(&asker.server.hub, &asker.server.services, asker.batch)?;
         let to = if is_about_all { asker.server.cluster.everyone() } else { Asked::default() };
         let to = Asked { look_up: look_up.take(), ..to };
         let (limit, channel) = (question.limit(), question.channel().map(str::to_owned));
-        let (client, login) = (asker.caller.client.clone(), asker.caller.login.clone());
-        let access = asker.server.access.clone();
+        let client = asker.caller.client.clone();
+        let view = View::new(&asker.server.access, asker.caller.login.clone());
+        let question = question.clone().filtered(&view);
         Some(ask(asker, &question, to, move |mut from| {
             let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
             let unread = refusals.find(|refusal| refusal.code == Code::Storage);
@@ -300,10 +302,11 @@ pub fn gather<L: Merge + Default>(
                 from.missing.push(from.hub.name.clone());
             }
             from.answers.iter().flatten().for_each(|answer| lists::merge(&mut list, answer));
-            if let (Some(list), false) = (&mut list, access.is_plain()) {
+            // This server's ACLs are authoritative: those of another server may lag behind.
+            if let Some(list) = &mut list {
                 // Whoever may read a channel may know who else does.
                 let is_shared = |about| about == About::Person && channel.is_some();
-                list.retain(&|about, name| is_shared(about) || access.may_see(login.as_deref(), about, name));
+                list.retain(&|about, name| is_shared(about) || view.shows(about, name));
             }
             match (list, channel) {
                 (None, Some(channel)) if from.missing.is_empty() => Err(no_such_channel(&channel)),

@@ -115,5 +115,5 @@ pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
-    gather(call, Question::Groups, lists::groups(), true, None)
+    gather(call, Question::Groups, |_| lists::groups(), true, None)
 }

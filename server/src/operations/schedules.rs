@@ -114,7 +114,7 @@ fn due(text: &str, now_ms: i64) -> Result<i64> {
 pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
     let matching = call.command.text("match")?.map(|pattern| pattern.into_owned());
     let pattern = matching.as_deref().map(Pattern::parse).transpose()?;
-    gather(call, Question::Schedules { matching }, schedules::schedules(pattern), true, None)
+    gather(call, Question::Schedules { matching }, |view| schedules::schedules(pattern, view), true, None)
 }
 
 pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {

@@ -81,7 +81,7 @@ pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn services(call: Call<'_>) -> Result<Outcome> {
-    gather(call, Question::Services, lists::services(), true, None)
+    gather(call, Question::Services, lists::services, true, None)
 }
 
 pub(super) fn reverse(call: Call<'_>) -> Result<Outcome> {

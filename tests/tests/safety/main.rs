@@ -2,5 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod lists;
 mod replay;
 mod text;

@@ -1,0 +1,49 @@
+//! The ACL filter for lists. Every server applies it while it collects rows, so hidden rows count towards no limit and do not
+//! affect `truncated`. It never authorizes anything but reading a list.
+
+use super::Access;
+use hubbub_hub::Login;
+use hubbub_shared::access::Kind;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The rows that one caller may see. The default hides nothing.
+#[derive(Clone, Default)]
+pub struct View {
+    access: Option<Arc<Access>>,
+    login: Option<Arc<Login>>,
+}
+
+/// Identifies the caller of a [`View`] to another server. Contains no secret.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Viewer {
+    account: Option<String>,
+    token: Option<String>,
+}
+
+impl View {
+    /// Creates the view of a caller on this server.
+    pub fn new(access: &Arc<Access>, login: Option<Arc<Login>>) -> View {
+        View { access: (!access.is_plain()).then(|| access.clone()), login }
+    }
+
+    /// Creates the view of a caller on another server.
+    pub fn remote(access: &Arc<Access>, viewer: Viewer) -> View {
+        let login = access.login(viewer.account.map(Arc::from), viewer.token.map(Arc::from));
+        View::new(access, Some(Arc::new(login)))
+    }
+
+    /// Returns the argument for [`View::remote`], or `None` if other servers need not filter.
+    pub fn viewer(&self) -> Option<Viewer> {
+        let login = self.login.as_deref();
+        (!self.access.as_ref()?.is_admin(login)).then(|| Viewer {
+            account: login.and_then(|login| login.account.as_deref()).map(String::from),
+            token: login.and_then(|login| login.token.as_deref()).map(String::from),
+        })
+    }
+
+    /// Returns whether the caller may see a channel, a service or a person.
+    pub fn shows(&self, kind: Kind, name: &str) -> bool {
+        self.access.as_ref().is_none_or(|access| access.may_see(self.login.as_deref(), kind, name))
+    }
+}
