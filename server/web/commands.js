@@ -23,7 +23,8 @@ export function explain(message, verb, table) {
 
 /** The command in a line without its slash: `op` and its arguments. `here` is the channel in which it is typed. */
 export function parse(line, table, here) {
-  let [, verb, rest] = /^(\S*)\s?([^]*)$/.exec(line);
+  const phrase = /^(\S+ \S+)\s*([^]*)$/.exec(line); // a two-word alias, such as `list clients`
+  let [, verb, rest] = phrase && find(table, phrase[1].toLowerCase()) ? phrase : /^(\S*)\s?([^]*)$/.exec(line);
   const row = find(table, verb.toLowerCase());
   if (!row) throw new Error(`There is no command /${verb}. Type / to see all`);
   const command = { op: row.name };
@@ -52,6 +53,8 @@ export function parse(line, table, here) {
   });
   flags();
   if (rest.trim()) throw new Error(`Not understood: "${rest}". The command is /${row.name} ${row.usage}`);
+  const hasValue = row.arguments.at(-1) in command;
+  if ((hasValue ? /^get /i : /^set /i).test(verb)) throw new Error(`/${verb} ${hasValue ? "takes no" : "needs a"} value`);
   if (command.channels) command.channels = command.channels.split(/\s+/).filter((word) => !flag(word));
   if (row.name === "login" && command.password) [command.name, command.token] = [command.token, undefined];
   return command;

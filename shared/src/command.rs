@@ -70,7 +70,8 @@ pub struct Verb {
     pub op: Op,
     /// Its name in every encoding.
     pub name: &'static str,
-    /// Other names for it, most of them from IRC and similar systems.
+    /// Other names for it, most of them from IRC and similar systems. An alias may have two words: `get …` forbids the last
+    /// argument, and `set …` requires it.
     pub aliases: &'static [&'static str],
     /// Its arguments, in the order of the text form.
     pub args: &'static [Arg],
@@ -146,22 +147,22 @@ verbs! {
         "send a message to everyone who is subscribed to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
          opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Channel);
-    Help "help" [] "[VERB]" "list the commands, or explain one" [opt("verb", Word)] Nothing;
+    Help "help" [] "[VERB]" "list the commands, or explain one" [opt("verb", Rest)] Nothing;
     Hello "hello" [] "" "introduce yourself and learn the hub's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly), opt("client", JsonOnly),
          opt("echo", JsonOnly), opt("heartbeat", JsonOnly), opt("follow", JsonOnly), opt("ids", JsonOnly),
          opt("direct", JsonOnly)] Nothing JsonOnly;
-    Name "name" ["nick"] "[NEW]" "show your name, or take a new one" [opt("name", Word)] Nothing;
+    Name "name" ["nick", "set name", "get name"] "[NEW]" "show your name, or take a new one" [opt("name", Word)] Nothing;
     Whoami "whoami" [] "" "show what the hub knows about you" [] Nothing;
     Ip "ip" [] "" "show your address" [] Nothing;
     Connected "connected" [] "" "show when you connected, and how long ago" [] Nothing;
     Whois "whois" [] "NAME" "show what the hub knows about another client" [req("name", Word)] Read(Person);
-    Clients "clients" [] "[open|closed|all] [PATTERN]"
+    Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"
         "list clients that are connected, or were; * in PATTERN stands for any characters"
         [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
          opt("scope", Flag)] Something;
-    Servers "servers" [] "" "list the servers of the cluster" [] Something;
-    Channels "channels" ["listchannels", "list"] "[PATTERN]" "list channels" [opt("match", Word)] Something;
+    Servers "servers" ["list servers"] "" "list the servers of the cluster" [] Something;
+    Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels" [opt("match", Word)] Something;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a channel that stays until it is deleted; with keep=30d, each message is on disk before it is acknowledged, and is kept for 30 days"
         [req("channel", Word), opt("keep", Flag), opt("topic", Rest)] Write(Channel);
@@ -180,7 +181,7 @@ verbs! {
     Nack "nack" [] "DELIVERY [DELAY]" "give a message of a group with ack=on back; another member gets it, after DELAY"
         [req("delivery", Word), opt("delay", Word)] Nothing;
     Working "working" [] "DELIVERY" "ask for more time for a message of a group with ack=on" [req("delivery", Word)] Nothing;
-    Groups "groups" [] "" "list the groups with ack=on, and how many messages wait in them" [] Something;
+    Groups "groups" ["list groups"] "" "list the groups with ack=on, and how many messages wait in them" [] Something;
     Who "who" ["names"] "CHANNEL" "list who receives a channel's messages" [req("channel", Word)] Read(Channel);
     Msg "msg" [] "NAME TEXT…" "send a message to one client"
         [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Person);
@@ -189,7 +190,7 @@ verbs! {
     Schedule "schedule" [] "CHANNEL WHEN TEXT…"
         "publish a message later; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m"
         [req("channel", Word), req("at", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel);
-    Schedules "schedules" [] "[PATTERN]" "list the messages that are to be published later" [opt("match", Word)] Something;
+    Schedules "schedules" ["list schedules"] "[PATTERN]" "list the messages that are to be published later" [opt("match", Word)] Something;
     Cancel "cancel" [] "SCHEDULE_ID" "cancel a message that was to be published later" [req("schedule_id", Word)] Something;
     Request "request" ["call"] "SERVICE TEXT…" "ask a service, and receive its answer"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly), opt("once", JsonOnly),
@@ -199,9 +200,9 @@ verbs! {
     Unserve "unserve" [] "SERVICE" "stop offering a service" [req("service", Word)] Nothing;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "answer a request"
         [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Nothing;
-    Services "services" [] "" "list the services" [] Something;
+    Services "services" ["list services"] "" "list the services" [] Something;
     Reverse "reverse" [] "TEXT…" "reverse a text" [req("text", Rest)] Something;
-    Welcome "welcome" ["motd"] "[scope=server] [TEXT…]"
+    Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
         "show or set your welcome, shown by whois and to clients that message you for the first time; with scope=server, what this server greets clients with"
         [opt("scope", Flag), opt("text", Rest)] Something;
     Quiet "quiet" [] "on|off" "turn the ok lines for publishes off or on"
@@ -245,12 +246,21 @@ impl Verb {
         VERBS.iter().find(|v| v.name == word).or_else(|| VERBS.iter().find(|v| v.is_called(word)))
     }
 
+    /// Finds a verb by a two-word alias such as `list clients`, in any case.
+    pub(crate) fn find_phrase(first: &str, second: &str) -> Option<&'static Verb> {
+        phrases(first).find(|(word, _)| word.eq_ignore_ascii_case(second)).map(|(_, verb)| verb)
+    }
+
     fn is_called(&self, word: &str) -> bool {
         self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
     }
 
     /// The refusal for an unknown verb. It suggests the nearest verb if one is close enough.
     pub fn unknown(word: &str) -> Refusal {
+        let choices: Vec<_> = phrases(word).map(|(second, _)| format!("{word} {second}")).collect();
+        if !choices.is_empty() {
+            return Refusal::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
+        }
         let names = VERBS.iter().flat_map(|v| std::iter::once(v.name).chain(v.aliases.iter().copied()));
         // `hello` is a command, but not in text.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
@@ -282,6 +292,14 @@ impl Verb {
             usage => format!("{} {usage}", self.name),
         }
     }
+}
+
+/// Yields the second word and the verb of each two-word alias that starts with `first`.
+pub fn phrases(first: &str) -> impl Iterator<Item = (&'static str, &'static Verb)> + '_ {
+    VERBS.iter().flat_map(move |verb| {
+        let pairs = verb.aliases.iter().filter_map(|alias| alias.split_once(' '));
+        pairs.filter(move |(word, _)| word.eq_ignore_ascii_case(first)).map(move |(_, second)| (second, verb))
+    })
 }
 
 /// An argument's value, still in the read buffer.
@@ -365,6 +383,22 @@ impl<'a> Command<'a> {
                 json::strings(raw).ok_or_else(|| self.wrong(name, "a string or an array of strings", raw))
             }
         }
+    }
+
+    /// Refuses `get …` with a new value, and `set …` without one. `spelling` is the verb as the client wrote it.
+    #[cold]
+    pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), Refusal> {
+        let Some(last) = self.verb.args.last() else { return Ok(()) };
+        let has_value = !matches!(self.value(last.name), None | Some(Value::Json("null")));
+        let first = spelling.split_ascii_whitespace().next().unwrap_or_default();
+        let name = self.verb.name;
+        if has_value && first.eq_ignore_ascii_case("get") {
+            return Err(Refusal::bad_argument(format!("get {name} takes no value; set {name} changes it")));
+        }
+        if !has_value && first.eq_ignore_ascii_case("set") {
+            return Err(Refusal::bad_argument(format!("set {name} needs a value; get {name} shows it")));
+        }
+        Ok(())
     }
 
     /// The refusal for a missing argument.

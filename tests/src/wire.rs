@@ -161,8 +161,7 @@ impl Objects {
 
 /// Converts a text command to the equivalent JSON object.
 pub fn to_object(line: &str) -> Value {
-    let word = line.trim_start().trim_start_matches('/');
-    let word = word.split([' ', '\t']).next().unwrap_or_default();
+    let (_, word, _) = text::split_verb(line);
     let mut object = Map::new();
     object.insert("op".into(), json!(word));
     // If text would refuse the line, the hub gets it as it is and must refuse it.

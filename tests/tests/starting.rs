@@ -80,7 +80,7 @@ impl User {
     fn greets(&self, addr: &str, run_dir: &str) -> program::Finished {
         let mut command = program::hubbub_command();
         command.env("XDG_DATA_HOME", self.dir.path()).env("HUBBUB_RUN_DIR", self.dir.path().join(run_dir));
-        command.args(["--server", addr, "welcome", "hello"]);
+        command.args(["--server", addr, "welcome", "--scope=server", "hello"]);
         Program::start(command).finish()
     }
 
@@ -322,6 +322,7 @@ fn the_token_of_the_connected_server_is_found() {
             "--server",
             &hub.addr().to_string(),
             "welcome",
+            "--scope=server",
             "to",
             hub.ready()["name"].as_str().unwrap(),
         ]);

@@ -7,7 +7,9 @@ import { explain, parse } from "../../server/web/commands.js";
 const row = (name, usage, args, ...aliases) => ({ name, usage, arguments: args.split(" "), aliases });
 const TABLE = [
   row("publish", "CHANNEL TEXT…", "channel data headers reply once repeat", "pub"),
-  row("clients", "[open|closed|all] [PATTERN]", "state match limit scope"),
+  row("clients", "[open|closed|all] [PATTERN]", "state match limit scope", "list clients"),
+  row("channels", "[PATTERN]", "match", "list"),
+  row("name", "[NEW]", "name", "set name", "get name"),
   row("subscribe", "CHANNEL… [group=NAME [ack=on]] [since=WHEN]", "channels channel group since ack in_flight wait attempts", "join"),
   row("create", "CHANNEL [keep=TIME] [TOPIC…]", "channel keep topic"),
   row("topic", "CHANNEL [TOPIC…]", "channel topic"),
@@ -26,6 +28,15 @@ test("words are arguments, and the last one is the rest of the line", () => {
   becomes("PUB ops since=x is text", { op: "publish", channel: "ops", data: "since=x is text" });
   becomes("respond 4 17", { op: "respond", request_id: "4", data: "17" });
   becomes("ping", { op: "ping" });
+});
+
+test("an alias may have two words", () => {
+  becomes("list clients b*", { op: "clients", match: "b*" });
+  becomes("list ops", { op: "channels", match: "ops" });
+  becomes("set name ann", { op: "name", name: "ann" });
+  becomes("get name", { op: "name" });
+  assert.throws(() => parse("get name ann", TABLE), /takes no value/);
+  assert.throws(() => parse("set name", TABLE), /needs a value/);
 });
 
 test("NAME=VALUE stands before, between or after words", () => {

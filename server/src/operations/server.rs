@@ -2,7 +2,7 @@
 
 use super::context::{done, in_parts, Call, Outcome, Result, Server};
 use hubbub_hub::{memory, Client};
-use hubbub_shared::command::{Spoken, Verb, VERBS};
+use hubbub_shared::command::{phrases, Spoken, Verb, VERBS};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{HelpReply, HelpRow, PongReply, Reply, ServersReply, StatsReply};
 use std::sync::atomic::Ordering;
@@ -25,12 +25,10 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
         about: verb.about.to_owned(),
         arguments: verb.args.iter().map(|a| a.name.to_owned()).collect(),
     };
-    let commands = match command.text("verb")? {
-        Some(word) => {
-            let word = word.strip_prefix('/').unwrap_or(&word);
-            vec![row(Verb::find(word).ok_or_else(|| Verb::unknown(word))?)]
-        }
-        None => VERBS.iter().filter(spoken).map(row).collect(),
+    let commands = match command.text("verb")?.unwrap_or_default().trim().trim_start_matches('/') {
+        "" => VERBS.iter().filter(spoken).map(row).collect(),
+        word if phrases(word).next().is_some() => phrases(word).map(|(_, verb)| row(verb)).collect(),
+        word => vec![row(Verb::find(word).ok_or_else(|| Verb::unknown(word))?)],
     };
     Ok(Outcome::Reply(Reply::Help(HelpReply { commands })))
 }

@@ -83,6 +83,9 @@ pub fn parse(text: &str) -> Result<Command<'_>, Misread<'_>> {
         let message = format!("{} needs {}; it takes {}", verb.name, quote(arg.name), keys.join(", "));
         return Err(misread(Refusal::bad_argument(message)));
     }
+    if op.len() > verb.name.len() {
+        command.check_alias(&op).map_err(misread)?;
+    }
     Ok(command)
 }
 

@@ -4,7 +4,7 @@
 
 use super::escape::{is_plain, push_shown};
 use super::{json, Direct, MessageRef, Payload};
-use crate::command::{Command, Kind, Spoken, Value, Verb, MAX_ARGS};
+use crate::command::{Command, Kind, Op, Spoken, Value, Verb, MAX_ARGS};
 use crate::names::quote;
 use crate::notification::Notification;
 use crate::refusal::{Code, Refusal};
@@ -16,9 +16,8 @@ use std::fmt::Write as _;
 /// Parses one command line, without its line end. The line must not be blank.
 #[inline]
 pub fn parse(line: &str) -> Result<Command<'_>, Refusal> {
-    let (word, mut rest) = split_word(line);
-    let word = word.strip_prefix('/').unwrap_or(word);
-    let verb = Verb::find(word).ok_or_else(|| Verb::unknown(word))?;
+    let (verb, spelling, mut rest) = split_verb(line);
+    let verb = verb.ok_or_else(|| Verb::unknown(spelling))?;
     if verb.spoken == Spoken::JsonOnly {
         let message = format!("{} is for JSON and frames; text clients say name NEW", verb.name);
         return Err(Refusal::new(Code::BadCommand, message));
@@ -58,7 +57,29 @@ pub fn parse(line: &str) -> Result<Command<'_>, Refusal> {
         let message = format!("{} is more than {} takes: {}", quote(rest), verb.name, verb.usage_line());
         return Err(Refusal::bad_argument(message));
     }
-    Ok(Command { verb, id: None, values })
+    let command = Command { verb, id: None, values };
+    if spelling.len() > verb.name.len() {
+        command.check_alias(spelling)?;
+    }
+    Ok(command)
+}
+
+/// Splits a line into its verb (if known), the verb's spelling without a leading slash, and the arguments. A two-word alias
+/// takes precedence: `list clients` is not `list` with a pattern.
+#[inline]
+pub fn split_verb(line: &str) -> (Option<&'static Verb>, &str, &str) {
+    let (word, rest) = split_word(line);
+    let word = word.strip_prefix('/').unwrap_or(word);
+    let verb = Verb::find(word);
+    // `list` is the only verb that also starts a two-word alias.
+    if verb.is_none_or(|verb| verb.op == Op::Channels) {
+        let (second, after) = split_word(rest);
+        if let Some(verb) = Verb::find_phrase(word, second) {
+            let spelling = line[..line.len() - after.len()].trim().trim_start_matches('/');
+            return (Some(verb), spelling, if after.trim().is_empty() { "" } else { after });
+        }
+    }
+    (verb, word, rest)
 }
 
 /// The first word, and what follows the one space or tab after it. Further spaces are kept, because a payload may
@@ -460,6 +481,10 @@ impl Rows<'_> {
         }
         for line in wrapped(&help.about, ABOUT) {
             self.row(&format!("{:<USAGE$} {line}", std::mem::take(&mut usage)));
+        }
+        let phrases: Vec<_> = help.aliases.iter().map(String::as_str).filter(|a| a.contains(' ')).collect();
+        if !phrases.is_empty() {
+            self.row(&format!("{:USAGE$} also: {}", "", phrases.join(", ")));
         }
     }
 

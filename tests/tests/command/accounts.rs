@@ -43,7 +43,7 @@ fn a_login_is_used_by_all_later_commands_until_the_logout() {
     ann(&["pub", "team.x", "hi"], "").ok();
     assert!(ann(&["whois"], "").ok().contains("account:      ann"));
     // An admin needs no other token.
-    ann(&["welcome", "hello team"], "").ok();
+    ann(&["welcome", "--scope=server", "hello team"], "").ok();
     let listed = ann(&["access"], "").ok().to_owned();
     assert!(listed.contains("bob       read-write  team.>") && listed.contains("hubbub on "), "{listed}");
     let file = home.path().join("config/hubbub/logins.json");

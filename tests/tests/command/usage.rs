@@ -210,8 +210,8 @@ fn a_closed_output_is_a_quiet_end() {
 fn operators_are_known_by_the_token_in_the_data_folder() {
     let hub = Hub::start();
     let data = hub.data_dir().to_str().unwrap().to_owned();
-    hubbub(&hub, ["welcome", "maintenance", "at", "noon", "--data-dir", &data]).ok();
-    assert!(hubbub(&hub, ["welcome"]).ok().contains("maintenance at noon"));
+    hubbub(&hub, ["welcome", "--scope=server", "maintenance", "at", "noon", "--data-dir", &data]).ok();
+    assert!(hubbub(&hub, ["welcome", "--scope=server"]).ok().contains("maintenance at noon"));
     // What another client created is deleted by operators alone.
     hubbub(&hub, ["create", "old"]).ok();
     assert_eq!(hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(), "deleted old\n");

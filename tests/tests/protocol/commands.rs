@@ -45,7 +45,8 @@ fn good_arguments(verb: &str) -> &'static str {
 fn every_verb_and_alias_is_understood(encoding: Encoding) {
     let hub = Hub::start();
     for verb in VERBS {
-        for word in std::iter::once(&verb.name).chain(verb.aliases) {
+        // Two-word aliases are tested in the suite `safety`.
+        for word in std::iter::once(&verb.name).chain(verb.aliases).filter(|word| !word.contains(' ')) {
             // A hub's help is for everyone; some verbs need what another has made.
             let mut bob = hub.client(encoding);
             bob.ask(&format!("name bob-{word}")).ok();

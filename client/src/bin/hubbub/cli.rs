@@ -80,6 +80,9 @@ pub enum Command {
     Groups(lists::GroupsArgs),
     /// List the servers of the cluster
     Servers(lists::ServersArgs),
+    /// List clients, servers, channels, services, groups or schedules
+    #[command(subcommand, hide = true)]
+    List(List),
     /// Show the server's counters
     Stats(facts::StatsArgs),
     /// Send a request to a service, and print the response
@@ -133,7 +136,7 @@ Examples:
     Ping(ping::Rounds),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
-    /// Show or set the server's greeting
+    /// Show or set your welcome, or the server's
     Welcome(facts::WelcomeArgs),
     /// Read messages back that history --export has written
     Import(transfer::ImportArgs),
@@ -158,6 +161,17 @@ Examples:
     /// The same without `legacy`, for scripts that were written before it.
     #[command(flatten)]
     Former(Legacy),
+}
+
+/// The protocol's `list …` aliases.
+#[derive(Debug, Subcommand)]
+pub enum List {
+    Clients(lists::ClientsArgs),
+    Servers(lists::ServersArgs),
+    Channels(lists::ChannelsArgs),
+    Services(lists::ServicesArgs),
+    Groups(lists::GroupsArgs),
+    Schedules(schedules::SchedulesArgs),
 }
 
 /// The groups of `--help`, each with its first command. A group goes on to the next one's.
@@ -208,8 +222,8 @@ fn help_template() -> String {
 
 /// Hides [`Command::Former`]: under `legacy` the same commands are seen.
 fn hide_former(command: clap::Command) -> clap::Command {
-    let is_former = Legacy::has_subcommand(command.get_name());
-    command.hide(is_former)
+    let is_hidden = command.is_hide_set() || Legacy::has_subcommand(command.get_name());
+    command.hide(is_hidden)
 }
 
 /// Does what was typed.
@@ -234,14 +248,16 @@ async fn run_with(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Msg(args) => message::msg(globals, args).await,
         Command::Request(args) => message::request(globals, args).await,
         Command::Serve(args) => serve::run(globals, args).await,
-        Command::Clients(args) => lists::clients(globals, args).await,
-        Command::Servers(args) => lists::servers(globals, args).await,
-        Command::Channels(args) => lists::channels(globals, args).await,
+        Command::Clients(args) | Command::List(List::Clients(args)) => lists::clients(globals, args).await,
+        Command::Servers(args) | Command::List(List::Servers(args)) => lists::servers(globals, args).await,
+        Command::Channels(args) | Command::List(List::Channels(args)) => lists::channels(globals, args).await,
         Command::Who(args) => lists::who(globals, args).await,
-        Command::Services(args) => lists::services(globals, args).await,
-        Command::Groups(args) => lists::groups(globals, args).await,
+        Command::Services(args) | Command::List(List::Services(args)) => lists::services(globals, args).await,
+        Command::Groups(args) | Command::List(List::Groups(args)) => lists::groups(globals, args).await,
         Command::History(args) => lists::history(globals, args).await,
-        Command::Schedules(args) => schedules::schedules(globals, args).await,
+        Command::Schedules(args) | Command::List(List::Schedules(args)) => {
+            schedules::schedules(globals, args).await
+        }
         Command::Whois(args) => facts::whois(globals, args).await,
         Command::Stats(args) => facts::stats(globals, args).await,
         Command::Create(args) => facts::create(globals, args).await,

@@ -3,6 +3,7 @@
 
 use crate::connect::{Globals, Lost};
 use crate::exit::Failure;
+use crate::output::aside;
 use crate::table::{facts, lasted};
 use crate::words::free_text;
 use clap::{Args, ValueEnum};
@@ -197,16 +198,16 @@ enum Scope {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  hubbub welcome
-  hubbub welcome 'Maintenance on Friday at 9'
+  hubbub welcome --scope server
+  hubbub welcome --scope server 'Maintenance on Friday at 9'
 
-Only admins can set the server's greeting. To set your own greeting, run hubbub --name bob and type /welcome TEXT.")]
+Only admins can set the server's welcome. Your own lasts as long as the connection: to keep one, run hubbub --name bob and type /set welcome TEXT.")]
 pub struct WelcomeArgs {
     /// The new greeting
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
     /// Whose greeting
-    #[arg(long, value_enum, default_value = "server")]
+    #[arg(long, value_enum, default_value = "me")]
     scope: Scope,
 }
 
@@ -217,6 +218,11 @@ pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure
     let client = globals.connect(Lost::End).await?;
     if args.scope == Scope::Server && !args.text.is_empty() {
         globals.become_operator(&client).await?;
+    }
+    if args.scope == Scope::Me {
+        aside(
+            "this is your own welcome, which ends with this connection; use --scope server for the server's",
+        );
     }
     globals
         .ask_on(client, "welcome", asked, |reply: &TextReply, out| match reply.text.as_str() {

@@ -2,7 +2,7 @@
 //! their arguments come from the hub's table and the terminal's own.
 
 use super::local::{Local, LocalOp, LOCALS};
-use hubbub_shared::command::{Command, Needs, Op, Spoken, Value as Raw, Verb, VERBS};
+use hubbub_shared::command::{phrases, Command, Needs, Op, Spoken, Value as Raw, Verb, VERBS};
 use hubbub_shared::encoding::text;
 use hubbub_shared::names::{nearest, quote, ChannelName, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -110,7 +110,7 @@ pub fn interpret(line: &str, here: Here<'_>) -> Result<Action, Refusal> {
     let is_command = match here.marked {
         Marked::BySlash => line.starts_with('/'),
         Marked::ByVerb => {
-            let verb = Verb::find(word);
+            let (verb, ..) = text::split_verb(line);
             // `hello` is not a command in text, and the most likely text of all.
             line.trim_start().starts_with('/') || verb.is_some_and(|v| v.spoken != Spoken::JsonOnly)
         }
@@ -124,7 +124,7 @@ pub fn interpret(line: &str, here: Here<'_>) -> Result<Action, Refusal> {
     }
     match Local::find(word.trim_start_matches('/')) {
         Some(row) => local(row, line.trim_start()[word.len()..].trim(), here),
-        None if here.marked == Marked::BySlash && op_of(word).is_none() => Err(unknown(word)),
+        None if here.marked == Marked::BySlash && op_of(line).is_none() => Err(unknown(word)),
         // People add a reason when they leave.
         None if here.marked == Marked::BySlash && op_of(word) == Some(Op::Close) => Ok(Action::Quit),
         None => {
@@ -153,6 +153,9 @@ fn unknown(word: &str) -> Refusal {
     let verbs = verbs.flat_map(|verb| std::iter::once(verb.name).chain(verb.aliases.iter().copied()));
     let locals = LOCALS.iter().flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()));
     let word = word.trim_start_matches('/');
+    if phrases(word).next().is_some() {
+        return Verb::unknown(word);
+    }
     let meant = match nearest(word, verbs.chain(locals)) {
         Some(name) => format!("did you mean /{name}? "),
         None => String::new(),
@@ -164,8 +167,8 @@ fn unknown(word: &str) -> Refusal {
     )
 }
 
-fn op_of(word: &str) -> Option<Op> {
-    Verb::find(word.trim_start_matches('/')).map(|verb| verb.op)
+fn op_of(line: &str) -> Option<Op> {
+    text::split_verb(line).0.map(|verb| verb.op)
 }
 
 fn first_word(line: &str) -> &str {

@@ -112,11 +112,12 @@ pub fn wanted(verb: &Verb, argument: usize) -> Wanted {
     let Some(arg) = positional(verb).nth(argument).or(repeated) else { return Wanted::Nothing };
     match (arg.kind, arg.name, verb.op) {
         (Kind::Choice(choices), ..) => Wanted::Choice(choices),
+        (.., Op::Help) if argument == 0 => Wanted::Command,
+        (.., Op::Help) => Wanted::Nothing,
         (Kind::Rest | Kind::Data, ..) => Wanted::Text,
         (_, "channel" | "channels", _) => Wanted::Channel,
         (_, "service", _) => Wanted::Service,
         (_, "to", _) | (_, "name", Op::Whois) => Wanted::Person,
-        (_, "verb", Op::Help) => Wanted::Command,
         _ => Wanted::Nothing,
     }
 }

@@ -7,7 +7,8 @@ use super::{App, Confirm, Effect, Mode, Search, Unlocking, MAX_TYPED};
 use crate::terminal::history::is_secret;
 use crate::terminal::line::{wants_password, Target};
 use crate::terminal::local::{Local, LocalOp};
-use hubbub_shared::command::{Op, Verb};
+use hubbub_shared::command::Op;
+use hubbub_shared::encoding::text::split_verb;
 
 /// The result of a line.
 #[derive(Debug, Default)]
@@ -36,7 +37,7 @@ fn is_plain(line: &str) -> bool {
 
 /// The hub's command in a line.
 fn verb_of(line: &str) -> Option<Op> {
-    Verb::find(command_of(line)?.0).map(|verb| verb.op)
+    command_of(line).and(split_verb(line).0).map(|verb| verb.op)
 }
 
 impl App {

@@ -1,0 +1,128 @@
+//! The README's conversation, and the `list`, `get` and `set` commands in every client.
+
+use hubbub_tests::transcript::{matches, play};
+use hubbub_tests::{hubbub, in_every_encoding, Encoding, Hub, Program, Terminal};
+
+in_every_encoding!(two_word_aliases);
+
+/// Returns each command of the README's conversation with the lines that follow it.
+fn conversation() -> Vec<(&'static str, &'static str)> {
+    let (_, rest) = include_str!("../../../README.md").split_once("<!-- conversation -->").unwrap();
+    let block = rest.split("```").nth(1).unwrap();
+    let steps: Vec<_> = block.split("\n> ").skip(1).map(|step| step.split_once('\n').unwrap()).collect();
+    assert!(!steps.is_empty());
+    steps
+}
+
+#[test]
+fn the_readme_conversation_works_over_tcp() {
+    let hub = Hub::with(["--name", "alpha"]);
+    let mut socket = hub.socket();
+    for (command, output) in conversation() {
+        socket.send(format!("{command}\n"));
+        for expected in output.lines() {
+            let line = socket.must_line();
+            assert!(matches(expected, &line), "{command}: expected {expected:?}, got {line:?}");
+        }
+    }
+}
+
+#[test]
+fn the_readme_conversation_works_in_a_script() {
+    let hub = Hub::with(["--name", "alpha"]);
+    let mut script = Program::hubbub(&hub, ["--name", "bob"]);
+    let (commands, outputs): (Vec<_>, Vec<_>) = conversation().into_iter().unzip();
+    script.feed(commands.join("\n"));
+    let finished = script.finish();
+    let expected = outputs.iter().flat_map(|output| output.lines()).filter(|line| line.starts_with("ok "));
+    let replies = finished.ok().lines().filter(|line| line.starts_with("ok "));
+    assert_eq!(replies.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+}
+
+fn two_word_aliases(encoding: Encoding) {
+    let script = "
+        bob> /SET Name ann
+        bob= ok name ann
+        bob> set name
+        bob= error bad-argument: set name needs a value…
+        bob> get name
+        bob= ok name ann
+        bob> set welcome back at two
+        bob= ok back at two
+        bob> get welcome
+        bob= ok back at two
+        bob> set colour red
+        bob= error bad-command: expected set name or set welcome
+        bob> list clients nobody*
+        bob= ok 0 clients
+        bob> list channels clients
+        bob= ok 0 channels
+        bob> list groups
+        bob= ok 0 groups
+        bob> list schedules
+        bob= ok 0 schedules
+    ";
+    play(&Hub::start(), encoding, script);
+}
+
+#[test]
+fn get_changes_nothing() {
+    let hub = Hub::start();
+    for line in ["get name eve", "get  welcome hi", r#"{"op":"get name","name":"eve","id":1}"#] {
+        let mut socket = hub.socket();
+        socket.send(format!("{line}\n"));
+        assert!(socket.must_line().contains("takes no value"), "{line}");
+    }
+}
+
+#[test]
+fn help_shows_two_word_aliases() {
+    let hub = Hub::start();
+    for line in ["help", "help set", "help set name"] {
+        assert!(
+            hub.client(Encoding::Text).ask(line).lines().concat().contains("set name, get name"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn both_terminals_accept_two_word_aliases() {
+    for mode in [Some("--plain"), None] {
+        let hub = Hub::with(["--name", "alpha"]);
+        let terminal =
+            Terminal::builder().hub(&hub).args(["--name", "bob", "--join", "ops"]).args(mode).start();
+        terminal.sees("alpha");
+        terminal.enters("/set name ann");
+        terminal.enters("/set welcome back at two");
+        for (line, expected) in [
+            ("/whois ann", "welcome: back at two"),
+            ("/list clients", "1 client"),
+            ("/list servers", "alpha alive"),
+            ("/list channels", "ops subscribers=1"),
+            ("/get colour", "expected get name"),
+        ] {
+            terminal.enters(line);
+            terminal.sees(expected);
+        }
+    }
+}
+
+#[test]
+fn the_cli_uses_the_words_of_the_protocol() {
+    let hub = Hub::with(["--name", "alpha"]);
+    let mut ann = hub.named(Encoding::Text, "ann");
+    ann.ask("subscribe ops").ok();
+    for (list, row) in
+        [("clients", "ann"), ("servers", "alpha"), ("channels", "ops"), ("services", "reverse")]
+    {
+        assert!(hubbub(&hub, ["list", list]).ok().contains(row), "{list}");
+    }
+
+    let token = hub.token();
+    hubbub(&hub, ["--token", &token, "welcome", "--scope", "server", "everyone"]).ok();
+    let own = hubbub(&hub, ["--token", &token, "welcome", "mine"]);
+    assert_eq!(own.ok(), "mine\n");
+    assert!(own.stderr.contains("--scope server"), "{own:?}");
+    assert_eq!(ann.ask("get welcome scope=server").ok(), "everyone");
+}
