@@ -1,5 +1,7 @@
 //! Accounts, tokens and rules: who may use each command, and what becomes of it when rights change.
 
+mod brokers;
+
 use hubbub_shared::command::{Spoken, VERBS};
 use hubbub_tests::wire::to_object;
 use hubbub_tests::{hub, in_every_encoding, Client, Encoding, Hub};

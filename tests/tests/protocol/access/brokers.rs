@@ -1,0 +1,178 @@
+//! The permission matrix for MQTT and NATS. Each operation needs the same rights as its native command, and counts as allowed
+//! only if it has its effect.
+
+use super::{closed, may};
+use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
+use hubbub_tests::{Client, Hub};
+
+/// MQTT 5, section 2.4.
+const NOT_AUTHORIZED: u8 = 0x87;
+
+/// One principal, and a channel `team.NAME` that no other attempt uses.
+struct Attempt<'a> {
+    hub: &'a Hub,
+    admin: Client,
+    token: &'a str,
+    name: String,
+}
+
+/// The name of an operation, the equivalent native command, and a function that returns whether it took effect.
+type Row = (&'static str, &'static str, fn(&mut Attempt<'_>) -> bool);
+
+fn check(rows: &[Row]) {
+    let hub = closed(Hub::with(["--nats", "127.0.0.1:0"]));
+    let mut admin = hub.operator();
+    // Anonymous clients get past CONNECT, and NATS clients can receive replies and discover services.
+    admin.ask("allow everyone lobby read-write").ok();
+    admin.ask("allow everyone %24SRV.> read-write").ok();
+    let mut token =
+        |of: &str| admin.ask(&format!("token create {of}")).json()["token"].as_str().unwrap().to_owned();
+    let narrow =
+        |right| format!("root can={right}=team.>,{right}=service:>,read-write=lobby,read-write=%24SRV.>");
+    let principals = [
+        ("anonymous", "stranger", String::new()),
+        ("no-rules", "stranger", token("target")),
+        ("reader", "reader", token("reader")),
+        ("read-token", "reader", token(&narrow("read"))),
+        ("writer", "writer", token("writer")),
+        ("write-token", "writer", token(&narrow("write"))),
+        ("admin", "admin", token("root")),
+    ];
+
+    for (operation, verb, run) in rows {
+        for (principal, column, token) in &principals {
+            let name = format!("{operation}-{principal}");
+            let mut attempt = Attempt { hub: &hub, admin: hub.operator(), token, name };
+            attempt.admin.ask(&format!("create {}", attempt.channel())).ok();
+            assert_eq!(run(&mut attempt), may(verb).1.contains(column), "{operation} as {principal}");
+        }
+    }
+}
+
+impl Attempt<'_> {
+    fn channel(&self) -> String {
+        format!("team.{}", self.name)
+    }
+
+    fn topic(&self) -> String {
+        format!("team/{}", self.name)
+    }
+
+    fn has_message(&mut self) -> bool {
+        !self.admin.ask(&format!("history {}", self.channel())).rows().is_empty()
+    }
+
+    fn mqtt(&self, token: &str) -> Mqtt {
+        let client = Connect { token, ..Connect::default() }.to(self.hub);
+        assert_eq!(client.code, 0);
+        client
+    }
+
+    fn mqtt_publish(&mut self, qos: u8) -> bool {
+        let mut client = self.mqtt(self.token);
+        let packet_id: &[u8] = if qos == 0 { &[] } else { &[0, 1] };
+        client.socket.send(packet(0x30 | qos << 1, &[&text(&self.topic()), packet_id, b"\0hi"]));
+        client.leave();
+        self.has_message()
+    }
+
+    /// Tries to replace a retained message. An empty payload deletes it.
+    fn mqtt_retain(&self, payload: &str) -> bool {
+        let (mut admin, topic) = (self.mqtt(&self.hub.token()), self.topic());
+        admin.publish(&topic, "old", true);
+        let is_allowed = self.mqtt(self.token).publish(&topic, payload, true) != NOT_AUTHORIZED;
+        admin.subscribe(&topic, 0);
+        match if is_allowed { payload } else { "old" } {
+            "" => admin.nothing_more(),
+            retained => assert_eq!(admin.take(), format!("{topic} {retained}")),
+        }
+        is_allowed
+    }
+
+    fn mqtt_will(&mut self) -> bool {
+        self.admin.ask(&format!("subscribe {}", self.channel())).ok();
+        let connect = Connect { token: self.token, will: Some((&self.topic(), 0)), ..Connect::default() };
+        let code = connect.to(self.hub).code;
+        code != NOT_AUTHORIZED && self.admin.event().get("data") == "gone"
+    }
+
+    fn mqtt_subscribe(&self, filter: &str, is_retained: bool) -> bool {
+        let (mut admin, mut client) = (self.mqtt(&self.hub.token()), self.mqtt(self.token));
+        let topic = format!("{}/x", self.topic());
+        if is_retained {
+            admin.publish(&topic, "hi", true);
+        }
+        let is_allowed = client.subscribe(&filter.replace('@', &self.topic()), 0) != NOT_AUTHORIZED;
+        if !is_retained {
+            admin.publish(&topic, "hi", false);
+        }
+        if is_allowed {
+            assert_eq!(client.take(), format!("{topic} hi"));
+        }
+        client.nothing_more();
+        is_allowed
+    }
+
+    /// Sends `lines`, in which `@` stands for the channel, and returns the connection and the response.
+    fn nats(&self, lines: &str) -> (Nats, String) {
+        let mut client = Nats::to(self.hub, self.token);
+        let response = client.say(&lines.replace('@', &self.channel()));
+        (client, response)
+    }
+
+    fn nats_publish(&mut self, lines: &str) -> bool {
+        let is_allowed = !self.nats(lines).1.contains("Permissions Violation");
+        assert_eq!(self.has_message(), is_allowed);
+        is_allowed
+    }
+
+    fn nats_subscribe(&mut self, lines: &str) -> bool {
+        let (mut client, response) = self.nats(lines);
+        self.admin.ask(&format!("publish {} hi", self.channel())).ok();
+        let is_allowed = !response.contains("Permissions Violation");
+        assert_eq!(client.say("PONG").ends_with("|hi"), is_allowed);
+        is_allowed
+    }
+
+    fn nats_request(&mut self) -> bool {
+        self.admin.ask(&format!("serve {}", self.channel())).ok();
+        let _connection = self.nats("SUB lobby 1|PUB @ lobby 2|hi");
+        self.admin.events_so_far().iter().any(|event| event.get("event") == "request")
+    }
+
+    fn nats_serve(&mut self) -> bool {
+        let _connection = self.nats("SUB $SRV.PING 1|SUB @ q 2");
+        self.admin.ask("services").rows().concat().contains(&self.channel())
+    }
+}
+
+#[test]
+fn mqtt() {
+    check(&[
+        ("qos0", "publish", |a| a.mqtt_publish(0)),
+        ("qos1", "publish", |a| a.mqtt_publish(1)),
+        ("qos2", "publish", |a| a.mqtt_publish(2)),
+        ("retain", "publish", |a| a.mqtt_retain("new")),
+        ("clear-retained", "publish", |a| a.mqtt_retain("")),
+        ("will", "publish", |a| a.mqtt_will()),
+        ("subscribe", "subscribe", |a| a.mqtt_subscribe("@/x", false)),
+        ("wildcard", "subscribe", |a| a.mqtt_subscribe("@/+", false)),
+        ("shared", "subscribe", |a| a.mqtt_subscribe("$share/g/@/x", false)),
+        ("read-retained", "history", |a| a.mqtt_subscribe("@/#", true)),
+    ]);
+}
+
+#[test]
+fn nats() {
+    check(&[
+        ("pub", "publish", |a| a.nats_publish("PUB @ 2|hi")),
+        ("pub-reply", "publish", |a| a.nats_publish("PUB @ lobby 2|hi")),
+        ("hpub", "publish", |a| a.nats_publish("HPUB @ 18 20|NATS/1.0|a: b||hi")),
+        ("sub", "subscribe", |a| a.nats_subscribe("SUB @ 1")),
+        ("queue", "subscribe", |a| a.nats_subscribe("SUB @ q 1")),
+        ("request", "request", |a| a.nats_request()),
+        ("serve", "serve", |a| a.nats_serve()),
+        ("discover", "serve", |a| a.nats("SUB lobby 1|PUB $SRV.PING lobby 0|").1.contains("fibonacci")),
+        ("wildcard", "subscribe", |a| a.nats_subscribe("SUB team.* 1")),
+    ]);
+}
