@@ -164,6 +164,7 @@ impl Replay {
 
     /// Sends a page. Returns false at a new hole: that message may have been committed after its page was read.
     fn send_page(&mut self, page: &Page, client: &Arc<Client>, asker: &mut Asker<'_>) -> bool {
+        let cursor = page.messages.iter().find(|message| message.id == Some(self.since));
         for message in &page.messages {
             if let Some((id, end)) = message.id.zip(numbered(message, &asker.server.hub)) {
                 let last = self.numbered.last.entry(message.channel.clone()).or_insert(end);
@@ -173,7 +174,16 @@ impl Replay {
                 }
                 *last = if end.seq > last.seq { end } else { *last };
             }
-            self.send(message, client, asker.server, asker.batch);
+            // One origin delivers a channel in order, so the client has all of it up to the cursor. Repeating only the late
+            // ones among those would look like a gap.
+            let was_delivered = cursor.is_some_and(|cursor| {
+                message.id <= cursor.id
+                    && message.channel == cursor.channel
+                    && message.origin == cursor.origin
+            });
+            if !was_delivered {
+                self.send(message, client, asker.server, asker.batch);
+            }
         }
         true
     }
