@@ -7,6 +7,7 @@ use crate::cluster::shell::{Setup, Shell};
 use crate::cluster::{joining, Member};
 use crate::config::{Config, JoinAddr};
 use crate::control::{self, Serving};
+use crate::data_dir::Marker;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
@@ -71,14 +72,14 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
         Some(database) => database.watch().context("cannot watch the database")?,
         None => None,
     };
-    let store = database.map(|database| -> anyhow::Result<Store> {
-        store::restore(&*database, hub).context("cannot read the database")?;
-        store::restore_access(&*database, &cluster.access)
-            .context("cannot read the accounts in the database")?;
-        queues::restore(&*database, hub, now).context("cannot read the groups in the database")?;
-        Store::start(database, hub).context("cannot start the database")
+    let store = database.map(|database| {
+        store::restore(&*database, hub)?;
+        store::restore_access(&*database, &cluster.access)?;
+        queues::restore(&*database, hub, now)?;
+        Store::start(database, Marker::new(&data_dir), hub).map(Arc::new)
     });
-    let store = store.transpose()?.map(Arc::new);
+    let store =
+        store.transpose().map_err(|error| start::with_recovery(error, &data_dir, config.store.as_ref()))?;
     let server = Arc::new(Server::new(hub.clone(), services, cluster, store.clone()));
     let signals = Signals::new(signals()).context("cannot wait for signals")?;
     held.pid_file.write(&serving).context("cannot write beside the pid file")?;

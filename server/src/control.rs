@@ -10,7 +10,7 @@ mod port_holder;
 mod shutdown;
 mod status;
 
-pub use database::{backup, check_database, note_store, warn_of_other_store};
+pub use database::{backup, check_database};
 pub use hubbub_shared::run::Serving;
 pub use migrate::{migrate_from, migrate_to};
 pub use pid_file::PidFile;

@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod config;
 pub mod control;
+pub mod data_dir;
 pub mod files;
 pub mod logging;
 pub mod net;

@@ -2,6 +2,10 @@
 //! one machine need no configuration. Configured values are binding; defaults change if other servers already
 //! use them. Called once by [`crate::app`], before any task runs.
 
+mod database;
+
+pub use database::with_recovery;
+
 use crate::access::operator::Token;
 use crate::access::{Access, Strangers};
 use crate::certificates::{self, Files};
@@ -9,7 +13,7 @@ use crate::cluster::discovery::{Registered, RunDir};
 use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ANYWHERE};
 use crate::cluster::ServerManager;
 use crate::config::{Choice, Config, Tls, PID_FILE};
-use crate::control::{note_store, port_holder, warn_of_other_store, PidFile, Serving};
+use crate::control::{port_holder, PidFile, Serving};
 use crate::net;
 use crate::net::listener::Listener;
 use crate::services::Services;
@@ -18,19 +22,14 @@ use hubbub_hub::Now;
 use hubbub_shared::legacy::System;
 use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::run::RunFile;
-use hubbub_store::{Address, Database, Kind, Postgres, Sqlite};
+use hubbub_store::Database;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use uuid::Uuid;
-
-/// How long a server waits for PostgreSQL, or for its own last run to be gone from there. A guess: both may have been
-/// started together.
-const WAIT_FOR_STORE: Duration = Duration::from_secs(30);
 
 /// A server that listens but does not serve yet.
 pub struct Started {
@@ -82,13 +81,9 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let token = Token::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
-    let database = match &config.store {
-        Some(store) => Some(open_shared(store, &name)?),
-        None if config.database => open_database(&data_dir, now)?,
-        None => None,
-    };
-    warn_of_other_store(&data_dir, config.store.as_ref());
-    note_store(&data_dir, config.store.as_ref());
+    crate::data_dir::restrict_permissions(&data_dir)
+        .with_context(|| format!("cannot read {}", data_dir.display()))?;
+    let database = database::open(config, &data_dir, &name)?;
 
     let held = RefCell::new(sockets);
     let listen = |addr| match take(&mut held.borrow_mut(), addr) {
@@ -193,43 +188,6 @@ fn serve_tls(tls: &Tls, listener: &mut Listener, name: &str, data_dir: &Path) ->
     let certificate = from_root(&files.certificate)?;
     listener.tls = Some(Arc::new(net::tls::Tls::open(files, tls.is_required).context("cannot serve TLS")?));
     Ok(certificate)
-}
-
-/// Opens the database that all servers share.
-fn open_shared(store: &Address, name: &str) -> anyhow::Result<Box<dyn Database>> {
-    let (until, mut is_told) = (Instant::now() + WAIT_FOR_STORE, false);
-    loop {
-        match Postgres::open(store.clone(), name, None) {
-            Ok(database) => return Ok(Box::new(database)),
-            Err(error) if matches!(error.kind, Kind::Away | Kind::InUse) && Instant::now() < until => {
-                if !std::mem::replace(&mut is_told, true) {
-                    log::warn!("{error}; trying again for {} seconds", WAIT_FOR_STORE.as_secs());
-                }
-                std::thread::sleep(WAIT_FOR_STORE / 120);
-            }
-            Err(error) => return Err(error).with_context(|| format!("cannot open {store}")),
-        }
-    }
-}
-
-/// Opens the database. If the disk is full, the server keeps everything in memory: it can still serve.
-fn open_database(folder: &Path, now: Now) -> anyhow::Result<Option<Box<dyn Database>>> {
-    match Sqlite::open(folder, now.unix_ms) {
-        Ok(database) => {
-            if let Some(path) = database.set_aside() {
-                log::error!(
-                    "the database was damaged, and this server starts with a new one; the old one is now {}",
-                    path.display()
-                );
-            }
-            Ok(Some(Box::new(database)))
-        }
-        Err(error) if error.kind == Kind::Full => {
-            log::error!("{error}; a restart of this server will forget everything");
-            Ok(None)
-        }
-        Err(error) => Err(error).context("cannot open the database; --database=false starts without one"),
-    }
 }
 
 /// The server's name: the configured one, if it is free in the cluster; else the host's, with the first free

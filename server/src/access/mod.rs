@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// How long it is remembered that a message was delivered to somebody who had been away.
-const DELIVERED_MS: i64 = 86_400_000;
+pub const DELIVERED_MS: i64 = 86_400_000;
 /// The id of the operator token among an account's tokens.
 const OPERATOR: &str = "operator";
 /// The most records: accounts, tokens, rules and bans. A guess at some ten megabytes.
@@ -158,10 +158,8 @@ impl Access {
     pub fn restore(&self, records: Vec<(String, Record)>) -> Vec<(String, Record)> {
         let mut known = self.known.write();
         let mut new = records;
-        new.retain(|(key, record)| {
-            let has_room = !known.records.has(MAX_RECORDS) || known.records.at_ms(key).is_some();
-            has_room && known.records.take(key, record.clone())
-        });
+        // The quota applies when a record is created. Dropping one here could lose a deny rule or a revocation.
+        new.retain(|(key, record)| known.records.take(key, record.clone()));
         let is_about_rights =
             |(key, _): &(String, Record)| !key.starts_with("used/") && !key.starts_with("inbox/");
         if !new.iter().any(is_about_rights) {

@@ -2,9 +2,10 @@
 
 use super::find::data_dir;
 use crate::config::Finding;
+use crate::data_dir::Marker;
 use anyhow::{bail, Context};
 use hubbub_hub::Stamp;
-use hubbub_store::{Address, Reader, Report, SqliteReader};
+use hubbub_store::{Reader, Report, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,32 +14,6 @@ use std::path::{Path, PathBuf};
 const GOOD: u8 = 0;
 /// Exit code: the database is damaged.
 const DAMAGED: u8 = 1;
-/// The file in a data folder whose server uses PostgreSQL. It has the address, without the password.
-const STORE_FILE: &str = "store";
-
-/// Notes where a server keeps its data, so that nobody takes a `hubbub.db` of earlier times for a backup.
-pub fn note_store(folder: &Path, store: Option<&Address>) {
-    let path = folder.join(STORE_FILE);
-    // The server works without it.
-    let _ = match store {
-        Some(store) => std::fs::write(path, format!("{store}\n")),
-        None => std::fs::remove_file(path),
-    };
-}
-
-/// Warns if a server starts with another store than the one that has its data.
-pub fn warn_of_other_store(folder: &Path, store: Option<&Address>) {
-    match (std::fs::read_to_string(folder.join(STORE_FILE)), store) {
-        (Ok(last), None) => log::warn!(
-            "the data of this server is in {}: start it with --store, or see hubbubd migrate",
-            last.trim()
-        ),
-        (Err(_), Some(_)) if folder.join("hubbub.db").exists() => {
-            log::warn!("the messages and accounts in hubbub.db are not used with --store: hubbubd migrate moves them");
-        }
-        _ => {}
-    }
-}
 
 /// Reads the whole database, prints what is in it and what is wrong with it, and returns the exit code.
 pub fn check_database(wanted: &Finding, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
@@ -76,11 +51,7 @@ fn print(folder: &Path, report: &Report, out: &mut impl Write) -> io::Result<()>
     if report.damage.is_empty() {
         return writeln!(out, "damage    none");
     }
-    writeln!(
-        out,
-        "The next start sets the file aside and begins with an empty one. Make a copy of the folder first, or restore a \
-         backup."
-    )
+    writeln!(out, "The server will not start with this file. Restore a backup: see hubbubd backup --help.")
 }
 
 /// Writes a consistent copy of the database to a new file.
@@ -95,11 +66,8 @@ pub fn backup(wanted: &Finding, to: &Path, out: &mut impl Write) -> anyhow::Resu
 /// The data folder, unless its server uses PostgreSQL.
 fn with_file(wanted: &Finding) -> anyhow::Result<PathBuf> {
     let folder = data_dir(wanted)?;
-    if let Ok(store) = std::fs::read_to_string(folder.join(STORE_FILE)) {
-        bail!(
-            "this server keeps its data in {}: copy that with pg_dump, and check it with pg_amcheck",
-            store.trim()
-        );
+    if let Some(store) = Marker::new(&folder).postgres()? {
+        bail!("this server keeps its data in {store}: copy that with pg_dump, and check it with pg_amcheck");
     }
     Ok(folder)
 }

@@ -1,7 +1,7 @@
 //! `hubbubd migrate`: copies the data of a stopped server from its file to PostgreSQL, or back. Called by `main`. It never
 //! deletes the source, nor a file that it replaces.
 
-use super::note_store;
+use crate::data_dir::Marker;
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
 use hubbub_store::{Address, Copied, Database, Kind, Postgres, Sqlite, SqliteReader};
@@ -18,12 +18,11 @@ pub fn migrate_to(store: &Address, folder: &Path, name: &str, out: &mut impl Wri
     // Opening it to write would make an empty one.
     SqliteReader::open(folder)?;
     let file = open(folder)?;
-    if let Some(path) = file.set_aside() {
-        bail!("the database is damaged, and is now {}: restore a backup first", path.display());
-    }
     let shared = Postgres::open(store.clone(), name, Some(file.server()));
     let copied = copy(&file, &mut shared.with_context(|| format!("cannot open {store}"))?)?;
-    note_store(folder, Some(store));
+    Marker::new(folder)
+        .set_store(Some(store))
+        .with_context(|| format!("cannot write in {}", folder.display()))?;
     writeln!(out, "{copied} to {store}\nadd to the options of the server: --name {name} --store {store}")?;
     Ok(())
 }
@@ -56,13 +55,13 @@ pub fn migrate_from(store: &Address, folder: &Path, name: &str, out: &mut impl W
     }
     fs::rename(new.join("hubbub.db"), &path).with_context(cannot)?;
     fs::remove_dir_all(&new).and_then(|()| File::open(folder)?.sync_all()).with_context(cannot)?;
-    note_store(folder, None);
+    Marker::new(folder).set_store(None).with_context(cannot)?;
     writeln!(out, "{copied} to {}\nstart the server without --store", path.display())?;
     Ok(())
 }
 
 fn open(folder: &Path) -> anyhow::Result<Sqlite> {
-    match Sqlite::open(folder, Now::read().unix_ms) {
+    match Sqlite::open(folder) {
         Err(error) if error.kind == Kind::InUse => bail!("{error}; stop it first with `hubbubd shutdown`"),
         opened => Ok(opened?),
     }

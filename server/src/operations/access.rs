@@ -76,6 +76,10 @@ struct Decided {
 }
 
 impl Job for Decided {
+    fn writes_acl(&self) -> bool {
+        self.records.iter().any(|(key, _)| crate::store::is_acl_key(key))
+    }
+
     fn bytes(&self) -> usize {
         0
     }

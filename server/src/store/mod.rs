@@ -4,17 +4,18 @@
 //! The writer commits what was submitted together, and only then says so ([`Job::finish`]). In between, it saves the
 //! channels that have changed ([`saver`]).
 
+mod acl;
 mod archive;
 mod health;
 mod saver;
 mod values;
 
+pub use acl::{has_acl, is_acl_key, restore_access};
 pub use archive::{message, OnDisk};
 pub use saver::{as_stored, save_channel};
 pub use values::keep_values;
 
-use crate::access::records::Record;
-use crate::access::Access;
+use crate::data_dir::{Flag, Marker};
 use hubbub_hub::order::End;
 use hubbub_hub::{memory, Batch, Hub, Now, Restored, Retention, Scheduled, Topic};
 use hubbub_shared::message_id::MessageId;
@@ -43,6 +44,10 @@ pub trait Job: Send {
     /// The messages that it adds, for a database with other writers.
     fn adds(&self) -> Vec<Adds> {
         Vec::new()
+    }
+    /// Returns whether it writes an account, a rule or a ban.
+    fn writes_acl(&self) -> bool {
+        false
     }
     /// Writes it. It is on disk when the transaction is committed.
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
@@ -124,22 +129,6 @@ fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
     }
 }
 
-/// Gives a server what its admins have decided.
-pub fn restore_access(database: &dyn Database, access: &Access) -> Result<(), Error> {
-    let mut records = Vec::new();
-    database.reader()?.access(&mut |key, at_ms, entry| {
-        if key.starts_with(values::PREFIX) {
-            return;
-        }
-        // What a newer version has written is left alone.
-        if let Ok(entry) = entry.map(serde_json::from_str).transpose() {
-            records.push((key.to_owned(), Record { at_ms, entry }));
-        }
-    })?;
-    access.restore(records);
-    Ok(())
-}
-
 /// The two threads of one database.
 pub struct Store {
     shared: Arc<Shared>,
@@ -171,7 +160,7 @@ struct Queue {
 
 impl Store {
     /// Starts the threads. The hub has what is in the database already.
-    pub fn start(database: Box<dyn Database>, hub: &Arc<Hub>) -> Result<Store, Error> {
+    pub fn start(database: Box<dyn Database>, marker: Marker, hub: &Arc<Hub>) -> Result<Store, Error> {
         let shared = Arc::new(Shared::default());
         let (results, received) = async_channel::unbounded();
         let (reads, to_read) = async_channel::unbounded::<Read>();
@@ -184,6 +173,7 @@ impl Store {
         let writer = Writer {
             saver: Saver::new(database, hub, results.clone()),
             shared: shared.clone(),
+            marker,
             doubts: Vec::new(),
             results: results.clone(),
         };
@@ -259,6 +249,7 @@ impl Store {
 /// The writer's thread.
 struct Writer {
     saver: Saver,
+    marker: Marker,
     /// They go first in each transaction, until one is committed.
     doubts: Vec<Box<dyn Job>>,
     shared: Arc<Shared>,
@@ -337,6 +328,11 @@ impl Writer {
             self.doubts.extend(jobs.drain(..doubts));
             self.doubts
                 .extend(jobs.iter().filter(|_| error.kind == Kind::Unsure).filter_map(|job| job.doubt()));
+        }
+        if written.is_ok() && jobs.iter().any(|job| job.writes_acl()) {
+            if let Err(error) = self.marker.set(Flag::HasAcl) {
+                log::warn!("cannot write {}: {error}", self.marker.path().display());
+            }
         }
         let result = written.map_err(|error| health::refusal(&error, is_shared));
         let then = |job: Box<dyn Job>| -> Then {

@@ -21,7 +21,7 @@ struct Publisher {
 impl Publisher {
     fn new(channels: usize) -> Publisher {
         let folder = tempfile::tempdir().unwrap();
-        let database = Sqlite::open(folder.path(), NOW_MS).unwrap();
+        let database = Sqlite::open(folder.path()).unwrap();
         let names = (0..channels).map(|n| format!("builds.{n}")).collect();
         let place = (NOW_MS as u64) << 13;
         Publisher { database, names, place, seq: 0, payload: "x".repeat(128), _folder: folder }

@@ -20,7 +20,7 @@ pub enum Kind {
     Full,
     /// The disk or the file system failed, or refuses access.
     Io,
-    /// The file is damaged. Open the database again: it is checked and set aside then.
+    /// The database is damaged or missing.
     Damaged,
     /// Another process uses the database.
     InUse,

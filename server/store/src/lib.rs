@@ -12,7 +12,7 @@
 //! use hubbub_store::{Database, Durability, Payload, Range, Record, Sqlite};
 //!
 //! let now_ms = 1_797_532_800_000;
-//! let mut database = Sqlite::open(folder.path(), now_ms)?;
+//! let mut database = Sqlite::open(folder.path())?;
 //! let mut transaction = database.begin(Durability::Disk, &[])?;
 //! let place = hubbub_shared::message_id::MessageId::place_at(now_ms);
 //! let record = Record { place, at_ms: now_ms, from: "ann", payload: Payload::Text("hello"), ..Record::default() };

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 const NOW_MS: i64 = 1_797_532_800_000;
 
 fn open(folder: &Path) -> Sqlite {
-    Sqlite::open(folder, NOW_MS).unwrap()
+    Sqlite::open(folder).unwrap()
 }
 
 /// Appends one message to `ops` and returns its place and number.
@@ -78,7 +78,6 @@ fn nothing_committed_is_lost_when_the_process_is_killed() {
             committed.push((place.parse::<u64>().unwrap(), seq.parse::<u64>().unwrap()));
         }
         let database = open(folder.path());
-        assert_eq!(database.set_aside(), None);
         let found = all(&database);
         let lost: Vec<_> = committed.iter().filter(|message| found.binary_search(message).is_err()).collect();
         assert!(lost.is_empty(), "lost {lost:?}");
@@ -167,33 +166,28 @@ fn filled(folder: &Path, messages: usize, bytes: usize) -> PathBuf {
     folder.join("hubbub.db")
 }
 
-/// Opening sets the file aside, and a new one takes its place.
-fn assert_set_aside(folder: &Path, length: u64) {
-    let mut database = open(folder);
-    let aside = database.set_aside().expect("the damage is found").to_owned();
-    assert_eq!(aside, folder.join("hubbub.db.damaged-20261217T184000Z"));
-    assert_eq!(fs::metadata(aside).unwrap().len(), length);
-    assert_eq!(all(&database), []);
-    append(&mut database, Durability::Disk, "hello").unwrap();
-    drop(database);
-    let database = open(folder);
-    assert_eq!((database.set_aside(), all(&database).len()), (None, 1));
+/// Checks that opening fails repeatedly, and leaves the file in place.
+fn assert_refused(folder: &Path, length: u64) {
+    for _ in 0..2 {
+        assert_eq!(Sqlite::open(folder).unwrap_err().kind, Kind::Damaged);
+    }
+    assert_eq!(fs::metadata(folder.join("hubbub.db")).unwrap().len(), length);
 }
 
 #[test]
-fn a_truncated_file_is_set_aside() {
+fn a_truncated_file_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = filled(folder.path(), 100, 1000);
     let length = fs::metadata(&path).unwrap().len() / 2;
     File::options().write(true).open(&path).unwrap().set_len(length).unwrap();
-    assert_set_aside(folder.path(), length);
+    assert_refused(folder.path(), length);
 }
 
 #[test]
-fn a_file_that_is_no_database_is_set_aside() {
+fn a_file_that_is_no_database_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("hubbub.db"), "x".repeat(5000)).unwrap();
-    assert_set_aside(folder.path(), 5000);
+    assert_refused(folder.path(), 5000);
 }
 
 /// Flips a bit in the first page of the table `message`.
@@ -214,28 +208,27 @@ fn a_flipped_bit_is_found_at_the_start_in_a_small_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = filled(folder.path(), 100, 1000);
     flip(&path);
-    assert_set_aside(folder.path(), fs::metadata(&path).unwrap().len());
+    assert_refused(folder.path(), fs::metadata(&path).unwrap().len());
 }
 
 #[test]
-fn damage_in_a_large_file_is_found_by_its_first_reader_and_set_aside_at_the_next_start() {
+fn damage_in_a_large_file_is_found_by_its_first_reader_and_refused_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
     let path = filled(folder.path(), 40, 1 << 20);
     let length = fs::metadata(&path).unwrap().len();
     flip(&path);
     let database = open(folder.path());
-    assert_eq!(database.set_aside(), None);
     let error = database.reader().unwrap().newest("ops", Range::ALL, 10, 1000).unwrap_err();
     assert_eq!(error.kind, Kind::Damaged, "{error}");
     drop(database);
-    assert_set_aside(folder.path(), length);
+    assert_refused(folder.path(), length);
 }
 
 #[test]
 fn a_database_has_one_writer() {
     let folder = tempfile::tempdir().unwrap();
     let first = open(folder.path());
-    let error = Sqlite::open(folder.path(), NOW_MS).unwrap_err();
+    let error = Sqlite::open(folder.path()).unwrap_err();
     assert_eq!(error.kind, Kind::InUse);
     assert!(error.message.contains("hubbub.db.lock"), "{error}");
     drop(first);
@@ -251,7 +244,7 @@ fn files_of_newer_versions_and_other_programs_are_refused_and_left_alone() {
         let path = filled(folder.path(), 1, 10);
         rusqlite::Connection::open(&path).unwrap().execute_batch(change).unwrap();
         let before = fs::read(&path).unwrap();
-        let error = Sqlite::open(folder.path(), NOW_MS).unwrap_err();
+        let error = Sqlite::open(folder.path()).unwrap_err();
         assert!(error.kind == Kind::Other && error.message.contains(reason), "{error}");
         assert_eq!(fs::read(&path).unwrap(), before);
     }

@@ -330,7 +330,7 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
 fn run(steps: Vec<Step>) {
     // In memory if possible: what a disk adds is tested elsewhere, and takes a minute.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-    let mut database = Sqlite::open(folder.path(), NOW_MS).unwrap();
+    let mut database = Sqlite::open(folder.path()).unwrap();
     let mut reader = database.reader().unwrap();
     let (mut model, mut place, server) = (Model::default(), (NOW_MS as u64) << 13, database.server());
     let mut steps = steps.into_iter().peekable();
@@ -338,9 +338,9 @@ fn run(steps: Vec<Step>) {
         match step {
             Step::Reopen => {
                 drop((database, reader));
-                database = Sqlite::open(folder.path(), NOW_MS).unwrap();
+                database = Sqlite::open(folder.path()).unwrap();
                 reader = database.reader().unwrap();
-                assert_eq!((database.server(), database.set_aside()), (server, None));
+                assert_eq!(database.server(), server);
             }
             Step::Clean { most } => {
                 let now_ms = (place >> 13) as i64;

@@ -12,7 +12,7 @@ const NOW_MS: i64 = 1_797_532_800_000;
 
 /// A database with two channels.
 fn filled(folder: &Path) -> Sqlite {
-    let mut database = Sqlite::open(folder, NOW_MS).unwrap();
+    let mut database = Sqlite::open(folder).unwrap();
     let mut transaction = database.begin(Durability::Disk, &[]).unwrap();
     for (n, channel) in ["ops", "dev", "ops"].into_iter().enumerate() {
         let at_ms = NOW_MS + 7 * n as i64;
@@ -67,7 +67,7 @@ fn people_read_the_history_with_sqlite3() {
 fn ids_in_the_history_are_those_of_the_protocol() {
     let Some(_) = prerequisite::program("sqlite3") else { return };
     let folder = tempfile::tempdir().unwrap();
-    let mut database = Sqlite::open(folder.path(), NOW_MS).unwrap();
+    let mut database = Sqlite::open(folder.path()).unwrap();
     let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
     let places: Vec<u64> = (0..1000).map(|n| 1 + n * n * n * 28_000_017 + n).collect();
     for place in &places {
@@ -118,6 +118,6 @@ fn a_backup_is_whole_and_replaces_nothing() {
 
     let page = SqliteReader::open(copies.path()).unwrap().newest("ops", Range::ALL, 10, 1000).unwrap();
     assert_eq!(page.len(), 2);
-    let restored = Sqlite::open(copies.path(), NOW_MS).unwrap();
+    let restored = Sqlite::open(copies.path()).unwrap();
     assert_eq!((restored.server(), restored.last_place()), (database.server(), database.last_place()));
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod commands;
+mod database;
 mod lists;
 mod replay;
 mod text;

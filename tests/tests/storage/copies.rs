@@ -69,8 +69,6 @@ fn a_check_tells_what_is_there_and_finds_damage() {
     let damaged = hubbubd(folder.path(), &check);
     assert_eq!(damaged.code, Some(1), "{damaged:?}");
     assert!(damaged.stdout.contains("damaged   "), "{damaged:?}");
-    // The next start sets it aside.
-    let hub = start(&folder);
-    hub.logged("the database was damaged");
-    assert_eq!(hub.client(Encoding::Json).ask("history ops").code(), "no-such-channel");
+    let refusal = hub::builder().data_dir(folder.path()).try_start().err().unwrap();
+    assert!(refusal.contains("the database is damaged"), "{refusal}");
 }

@@ -77,6 +77,15 @@ impl Postgres {
         Ok(Postgres { address, session, server, pid, last_place, origin })
     }
 
+    /// Like [`Postgres::open`], but fails with [`Kind::Damaged`] instead of creating the tables.
+    pub fn open_existing(address: Address, name: &str) -> Result<Postgres, Error> {
+        Connection::check_direct(&address)?;
+        if !schema::exists(&mut Connection::open(&address)?)? {
+            return Err(Error::new(Kind::Damaged, "the schema hubbub is missing or empty"));
+        }
+        Postgres::open(address, name, None)
+    }
+
     /// The connection, or a new one.
     fn session(&mut self) -> Result<&mut Session, Error> {
         self.session.take_if(|session| !session.connection.is_open());

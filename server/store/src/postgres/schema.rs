@@ -214,12 +214,15 @@ pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
     connection.script("COMMIT")
 }
 
+/// Returns whether the database has the tables of any version.
+pub fn exists(connection: &mut Connection) -> Result<bool, Error> {
+    let select = "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
+    Ok(connection.one(select, &[])?.get(0))
+}
+
 fn steps(connection: &mut Connection) -> Result<(), Error> {
     connection.script(LOCK)?;
-    let exists: bool = connection
-        .one("SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'", &[])?
-        .get(0);
-    let version = match exists {
+    let version = match exists(connection)? {
         false => {
             connection.script("CREATE SCHEMA IF NOT EXISTS hubbub")?;
             0

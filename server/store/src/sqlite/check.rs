@@ -21,8 +21,7 @@ pub struct Report {
     pub oldest_ms: Option<i64>,
     /// The time of the newest message.
     pub newest_ms: Option<i64>,
-    /// What SQLite finds damaged: at most a hundred sentences. The next start of the server finds it as well, and sets
-    /// the file aside.
+    /// What SQLite finds damaged: at most a hundred sentences. The next start of the server finds it as well, and fails.
     pub damage: Vec<String>,
     /// What does not fit together, such as after changes by hand. The server works with it.
     pub oddities: Vec<String>,

@@ -10,7 +10,7 @@ use hubbub_shared::message_id::MessageId;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 /// Files up to this size are read whole when they are opened, to find damage. A guess: 50 ms.
@@ -35,7 +35,6 @@ pub struct Sqlite {
     connection: Connection,
     memory: Memory,
     server: u16,
-    set_aside: Option<PathBuf>,
     durability: Durability,
     _lock: File,
 }
@@ -46,19 +45,25 @@ const ONCE_MS: i64 = 150_000;
 const DELETED_MS: i64 = 30 * 86_400_000;
 
 impl Sqlite {
-    /// Opens or creates `hubbub.db` in a folder. A damaged file is set aside, see [`Sqlite::set_aside`], and a new one
-    /// takes its place. A file is read whole if it is small, or if somebody has found damage in it; SQLite checks the
-    /// start and the length of every file.
-    pub fn open(folder: &Path, now_ms: i64) -> Result<Sqlite, Error> {
+    /// Opens or creates `hubbub.db` in a folder. A new file is readable only by its owner.
+    ///
+    /// # Errors
+    ///
+    /// [`Kind::Damaged`] if the integrity check fails, which leaves the file unchanged. The check covers the whole file if
+    /// it is small or damage was reported before, and otherwise the access records.
+    pub fn open(folder: &Path) -> Result<Sqlite, Error> {
+        Sqlite::open_with(folder, true)
+    }
+
+    /// Like [`Sqlite::open`], but fails with [`Kind::Damaged`] if the database is missing or empty.
+    pub fn open_existing(folder: &Path) -> Result<Sqlite, Error> {
+        Sqlite::open_with(folder, false)
+    }
+
+    fn open_with(folder: &Path, may_create: bool) -> Result<Sqlite, Error> {
         let files = Files::new(folder);
         let lock = files.lock()?;
-        let (connection, set_aside) = match connect(&files) {
-            Err(error) if error.kind == Kind::Damaged => {
-                let path = files.set_aside(now_ms)?;
-                (connect(&files)?, Some(path))
-            }
-            connected => (connected?, None),
-        };
+        let connection = connect(&files, may_create)?;
         // `active` only grows with `last_place`, so this reads few rows.
         let select = "SELECT number, max(last_place, ifnull((SELECT max(last_place) FROM channel
             WHERE active = (SELECT max(active) FROM channel)), 0)) FROM server";
@@ -66,12 +71,7 @@ impl Sqlite {
         let (server, last_place) =
             connection.query_row(select, [], read).map_err(|error| files.explain(error))?;
         let memory = Memory::new(files, last_place);
-        Ok(Sqlite { connection, memory, server, set_aside, durability: Durability::Disk, _lock: lock })
-    }
-
-    /// Where `open` has moved a damaged file, if it found one. Log it: much of it can be read with `sqlite3`.
-    pub fn set_aside(&self) -> Option<&Path> {
-        self.set_aside.as_deref()
+        Ok(Sqlite { connection, memory, server, durability: Durability::Disk, _lock: lock })
     }
 
     fn write(&mut self, durability: Durability) -> Result<SqliteTransaction<'_>, Error> {
@@ -189,32 +189,48 @@ fn clean(transaction: &mut SqliteTransaction<'_>, now_ms: i64, most: usize) -> r
 }
 
 /// Opens the file, creates or upgrades its tables, and looks for damage.
-fn connect(files: &Files) -> Result<Connection, Error> {
-    let flags =
-        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
+    let missing = || Error::new(Kind::Damaged, format!("{} is missing or empty", files.database.display()));
+    if may_create {
+        files.create()?;
+    } else if !files.database.metadata().is_ok_and(|file| file.len() > 0) {
+        // Checked before opening, because SQLite deletes the write-ahead log of an empty file.
+        return Err(missing());
+    }
+
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(&files.database, flags)?;
     if connection.is_readonly("main")? {
         let message = format!("this user may not write {}", files.database.display());
         return Err(Error::new(Kind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
-    // If the file is damaged, its log is set aside with it, and not written into it.
+    // A damaged file must stay unchanged for recovery.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let is_new = check_owner(&connection, files)? == 0;
+    if is_new && !may_create {
+        return Err(missing());
+    }
     let bytes = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let bytes: i64 = connection.query_row(bytes, [], |row| row.get(0))?;
     if !is_new && (files.is_suspect() || bytes as u64 <= MAX_CHECKED_BYTES) {
-        let found: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
-        if found != "ok" {
-            return Err(Error::new(Kind::Damaged, format!("the database is damaged: {found}")));
-        }
+        check_integrity(&connection, "PRAGMA integrity_check(1)")?;
         files.trust();
     }
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(64);
     schema::upgrade(&connection, STEPS)?;
+    check_integrity(&connection, "PRAGMA integrity_check(access)")?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     Ok(connection)
+}
+
+fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
+    let found: String = connection.query_row(pragma, [], |row| row.get(0))?;
+    if found != "ok" {
+        return Err(Error::new(Kind::Damaged, format!("the database is damaged: {found}")));
+    }
+    Ok(())
 }
 
 /// Refuses files of other programs and of newer versions, and leaves them as they are. Returns the version.

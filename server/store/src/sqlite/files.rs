@@ -1,10 +1,11 @@
-//! The files of a database: their names, the lock, and how a damaged database is set aside. Never opens the database
-//! file itself: if this process closed it, the locks of SQLite on it would be gone.
+//! The files of a database: their names, permissions and lock. Never opens an existing database file: if this process
+//! closed it, the locks of SQLite on it would be gone.
 
 use crate::{Error, Kind};
-use rusqlite::Connection;
 use std::ffi::OsString;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Where the files of one database are.
@@ -27,7 +28,7 @@ impl Files {
     pub fn lock(&self) -> Result<File, Error> {
         let path = self.beside(".lock");
         let cannot = |error| Error::io(format!("cannot lock {}", path.display()), error);
-        let file = File::options().create(true).truncate(false).write(true).open(&path).map_err(cannot)?;
+        let file = private().open(&path).map_err(cannot)?;
         match file.try_lock() {
             Ok(()) => Ok(file),
             Err(TryLockError::Error(error)) => Err(cannot(error)),
@@ -49,7 +50,11 @@ impl Files {
 
     /// Tells the next start to read the whole file.
     pub fn suspect(&self, why: &str) {
-        if let Err(error) = fs::write(self.beside(".suspect"), why) {
+        if let Err(error) = private()
+            .truncate(true)
+            .open(self.beside(".suspect"))
+            .and_then(|mut file| file.write_all(why.as_bytes()))
+        {
             log::warn!("cannot note that the database is damaged: {error}");
         }
     }
@@ -65,26 +70,21 @@ impl Files {
         let _ = fs::remove_file(self.beside(".suspect"));
     }
 
-    /// Renames a damaged database with all that belongs to it, and returns its new path.
-    pub fn set_aside(&self, now_ms: i64) -> Result<PathBuf, Error> {
-        let time = "SELECT strftime('%Y%m%dT%H%M%SZ', ?1 / 1000, 'unixepoch')";
-        let time: String = Connection::open_in_memory()?.query_row(time, [now_ms], |row| row.get(0))?;
-        let name = format!(".damaged-{time}");
-        let names = std::iter::once(name.clone()).chain((2..).map(|count| format!("{name}-{count}")));
-        let is_free =
-            |path: &PathBuf| ["", "-wal", "-shm"].iter().all(|end| !with_suffix(path, end).exists());
-        let to = names.map(|name| self.beside(&name)).find(is_free).expect("the names do not end");
-        // The log goes first: SQLite deletes one that it finds without a database.
-        for end in ["-wal", "-shm", ""] {
-            let (from, to) = (self.beside(end), with_suffix(&to, end));
-            if from.exists() {
-                let cannot = |error| Error::io(format!("cannot set {} aside", from.display()), error);
-                fs::rename(&from, to).map_err(cannot)?;
-            }
+    /// Creates an empty database file unless it exists. SQLite copies its permissions to the `-wal` and `-shm` files.
+    pub fn create(&self) -> Result<(), Error> {
+        if !self.database.exists() {
+            let cannot = |error| Error::io(format!("cannot create {}", self.database.display()), error);
+            private().open(&self.database).map_err(cannot)?;
         }
-        self.trust();
-        Ok(to)
+        Ok(())
     }
+}
+
+/// Options that open a file for writing, and create it with access for its owner only.
+fn private() -> OpenOptions {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    options
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

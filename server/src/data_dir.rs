@@ -1,0 +1,103 @@
+//! The data directory: its permissions, and the marker file that records which database it belongs to.
+//!
+//! An empty database means an open hub. The marker lives outside the database, so that startup can tell a first run from
+//! lost data. Its first line is `hubbub.db` or a PostgreSQL address without the password. Each further line is a [`Flag`].
+
+use crate::files;
+use hubbub_store::Address;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// The name of the SQLite file. Its companion files start with the same name.
+pub const SQLITE_FILE: &str = "hubbub.db";
+const MARKER_FILE: &str = "store";
+
+/// A fact that the marker records permanently.
+#[derive(Debug, Clone, Copy)]
+pub enum Flag {
+    /// An account, rule or ban has been committed to the database.
+    HasAcl,
+}
+
+impl Flag {
+    fn as_str(self) -> &'static str {
+        match self {
+            Flag::HasAcl => "has-acl",
+        }
+    }
+}
+
+/// The marker file of a data directory. All methods block, and treat a missing file as empty.
+#[derive(Debug, Clone)]
+pub struct Marker(PathBuf);
+
+impl Marker {
+    /// Locates the marker of a data directory.
+    pub fn new(data_dir: &Path) -> Marker {
+        Marker(data_dir.join(MARKER_FILE))
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns the recorded PostgreSQL address, if any.
+    pub fn postgres(&self) -> io::Result<Option<String>> {
+        Ok(self.read()?.lines().next().filter(|line| *line != SQLITE_FILE).map(str::to_owned))
+    }
+
+    /// Records the database, where `None` is the SQLite file. Preserves the flags.
+    pub fn set_store(&self, store: Option<&Address>) -> io::Result<()> {
+        let old = self.read()?;
+        let store = store.map_or_else(|| SQLITE_FILE.to_owned(), ToString::to_string);
+        let new = format!("{store}\n{}", old.split_once('\n').map_or("", |(_, flags)| flags));
+        if new != old {
+            files::write_whole(&self.0, new.as_bytes(), 0o600)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a flag is set.
+    pub fn has(&self, flag: Flag) -> io::Result<bool> {
+        Ok(self.read()?.lines().any(|line| line == flag.as_str()))
+    }
+
+    /// Sets a flag. Fails if no database has been recorded.
+    pub fn set(&self, flag: Flag) -> io::Result<()> {
+        if !self.has(flag)? {
+            let mut file = File::options().append(true).open(&self.0)?;
+            file.write_all(format!("{}\n", flag.as_str()).as_bytes())?;
+            file.sync_all()?;
+        }
+        Ok(())
+    }
+
+    fn read(&self) -> io::Result<String> {
+        match fs::read_to_string(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            result => result,
+        }
+    }
+}
+
+/// Removes the access of other users to the server's files, such as a restored backup or those of an earlier version.
+/// Leaves the directory itself and unrelated files alone, because the operator may have chosen a shared one.
+pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let is_data =
+            name.starts_with(SQLITE_FILE) || [MARKER_FILE, "files", "fleet", "tls-key.pem"].contains(&name);
+        let mode = path.metadata().map_or(0, |metadata| metadata.permissions().mode());
+        if is_data && mode & 0o077 != 0 {
+            // Some volumes have no modes, or belong to another user.
+            if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode & 0o700)) {
+                log::warn!("other users can access {}: {error}; run chmod go= on it", path.display());
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! A server never starts without its access records, and its data files are private.
+
+use hubbub_tests::disk::Store;
+use hubbub_tests::hub::{self, Builder};
+use hubbub_tests::{on_every_store, Disk, Encoding, Hub};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+on_every_store!(
+    an_invalid_access_record_stops_the_start,
+    an_emptied_access_table_stops_the_start,
+    disabling_the_database_does_not_bypass_accounts,
+    tombstones_do_not_displace_rules,
+);
+
+/// Creates a hub that denies anonymous access, stops it, and returns an admin's token.
+fn create_closed_hub(disk: &Disk) -> String {
+    let mut hub = disk.hub().start();
+    let mut operator = hub.operator();
+    for line in ["account add ann role=admin", "deny everyone >", "publish ops needle"] {
+        operator.ask(line).ok();
+    }
+    let token = operator.ask("token create ann").json()["token"].as_str().unwrap().to_owned();
+    drop(operator);
+    hub.terminate();
+    assert!(hub.wait_end().success());
+    token
+}
+
+#[track_caller]
+fn assert_closed(hub: &Hub, token: &str) {
+    let mut client = hub.client(Encoding::Json);
+    assert_eq!(client.ask("subscribe ops").code(), "not-allowed");
+    client.ask(&format!("login {token}")).ok();
+}
+
+/// Checks that the start fails, and fails again when a service manager retries it.
+#[track_caller]
+fn assert_refused(server: impl Fn() -> Builder, advice: &str) {
+    for _ in 0..2 {
+        let log = server().try_start().err().expect("the start is refused");
+        assert!(log.starts_with("exit status: 1") && log.contains(advice), "{log}");
+    }
+}
+
+fn remove_sqlite_files(directory: &Path) {
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().starts_with("hubbub.db") {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_damaged_or_missing_file_stops_the_start_until_the_instructions_are_followed() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let (token, file) = (create_closed_hub(&disk), disk.path().join("hubbub.db"));
+    let backup = fs::read(&file).unwrap();
+    let mut bad_page = backup.clone();
+    let page = backup.windows(6).position(|bytes| bytes == b"needle").unwrap() / 4096 * 4096;
+    bad_page[page..page + 8].fill(0xff);
+
+    for content in [&bad_page[..], &backup[..backup.len() / 2], b"not a database", b""] {
+        fs::write(&file, content).unwrap();
+        assert_refused(|| disk.hub(), "restore a backup");
+        assert!(fs::read(&file).unwrap() == content, "the damaged file was modified");
+    }
+    remove_sqlite_files(disk.path());
+    assert_refused(|| disk.hub(), "missing");
+
+    fs::write(&file, backup).unwrap();
+    assert_closed(&disk.hub().start(), &token);
+
+    remove_sqlite_files(disk.path());
+    fs::remove_file(disk.path().join("store")).unwrap();
+    disk.hub().start().client(Encoding::Json).ask("subscribe ops").ok();
+}
+
+#[test]
+fn a_lost_write_ahead_log_does_not_open_the_hub() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    hub.operator().ask("account add ann role=admin").ok();
+    hub.kill();
+    fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
+    assert_refused(|| disk.hub(), "restore a backup");
+}
+
+#[test]
+fn a_data_directory_without_a_marker_is_protected_too() {
+    let disk = Store::Sqlite.disk().unwrap();
+    create_closed_hub(&disk);
+    fs::remove_file(disk.path().join("store")).unwrap();
+    assert_refused(|| disk.hub().args(["--database=false"]), "has accounts");
+    fs::remove_file(disk.path().join("hubbub.db")).unwrap();
+    assert_refused(|| disk.hub(), "missing");
+}
+
+#[test]
+fn a_forgotten_or_emptied_postgres_stops_the_start() {
+    let Some(disk) = Store::Postgres.disk() else { return };
+    let token = create_closed_hub(&disk);
+    assert_refused(|| hub::builder().data_dir(disk.path()), "start it with --store");
+
+    disk.sql("ALTER SCHEMA hubbub RENAME TO backup");
+    assert_refused(|| disk.hub(), "pg_dump");
+    disk.sql("ALTER SCHEMA backup RENAME TO hubbub");
+    assert_closed(&disk.hub().start(), &token);
+
+    let empty = disk.another();
+    fs::remove_file(disk.path().join("store")).unwrap();
+    empty.hub().data_dir(disk.path()).start().client(Encoding::Json).ask("subscribe ops").ok();
+}
+
+#[test]
+fn switching_to_postgres_requires_migrating_the_accounts() {
+    let Some(postgres) = Store::Postgres.disk() else { return };
+    let disk = Store::Sqlite.disk().unwrap();
+    let token = create_closed_hub(&disk);
+    assert_refused(|| postgres.hub().data_dir(disk.path()), "hubbubd migrate --to");
+    assert_closed(&disk.hub().start(), &token);
+}
+
+fn an_invalid_access_record_stops_the_start(disk: &Disk) {
+    let token = create_closed_hub(disk);
+    for (key, entry) in [
+        ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
+        ("rule/everyone/hr", r#""Used""#),
+        ("rule/everyone/h..r", r#"{"Rule":"none"}"#),
+        ("rume/everyone/hr", r#"{"Rule":"none"}"#),
+    ] {
+        disk.sql(&format!("INSERT INTO access VALUES ('{key}', 1, '{entry}')"));
+        assert_refused(|| disk.hub(), key);
+        disk.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
+    }
+    assert_closed(&disk.hub().start(), &token);
+}
+
+fn an_emptied_access_table_stops_the_start(disk: &Disk) {
+    create_closed_hub(disk);
+    disk.sql("DELETE FROM access");
+    assert_refused(|| disk.hub(), "lost its accounts");
+}
+
+fn disabling_the_database_does_not_bypass_accounts(disk: &Disk) {
+    let token = create_closed_hub(disk);
+    assert_refused(|| hub::builder().data_dir(disk.path()).args(["--database=false"]), "accounts");
+    assert_closed(&disk.hub().start(), &token);
+}
+
+fn tombstones_do_not_displace_rules(disk: &Disk) {
+    let token = create_closed_hub(disk);
+    disk.sql(
+        "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
+         INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
+    );
+    // PostgreSQL returns updated rows last.
+    disk.sql("UPDATE access SET at_ms = at_ms WHERE entry IS NOT NULL");
+    assert_closed(&disk.hub().start(), &token);
+}
+
+#[test]
+fn data_files_are_private_in_an_existing_directory() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let make_public =
+        |name: &str| fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap();
+    make_public(".");
+
+    // The first start creates the files. The second one finds them readable by all users.
+    for _ in 0..2 {
+        let server = disk.hub().within(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
+        let hub = server.args(["--tls", "self-signed"]).start();
+        hub.http("PUT /ops", &["Filename: a.txt"], "secret").ok();
+        hub.kill();
+        for name in [
+            "hubbub.db",
+            "hubbub.db-wal",
+            "hubbub.db-shm",
+            "hubbub.db.lock",
+            "store",
+            "files",
+            "tls-key.pem",
+            "operator.token",
+        ] {
+            assert_eq!(
+                fs::metadata(disk.path().join(name)).unwrap().permissions().mode() & 0o077,
+                0,
+                "{name}"
+            );
+            make_public(name);
+        }
+    }
+}
