@@ -56,9 +56,12 @@ pub fn run(config: Config, sockets: Vec<TcpListener>, reload: Reload) -> anyhow:
     rt::run(serve(config, started, reload, now))
 }
 
-async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> anyhow::Result<()> {
+async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -> anyhow::Result<()> {
     let Started { services, cluster, listener, others, peer_port, run_dir, .. } = started;
-    let Started { data_dir, database, serving, held, .. } = started;
+    let Started { data_dir, mut database, serving, held, .. } = started;
+    let policy = database.as_mut().map(|database| start::load_retention(&mut **database, &mut config));
+    let explain = |error| start::with_recovery(error, &data_dir, config.store.as_ref());
+    let policy = policy.transpose().map_err(explain)?;
     let hub = Hub::new(
         &cluster.name,
         &cluster.origin,
@@ -72,14 +75,13 @@ async fn serve(config: Config, started: Started, reload: Reload, now: Now) -> an
         Some(database) => database.watch().context("cannot watch the database")?,
         None => None,
     };
-    let store = database.map(|database| {
-        store::restore(&*database, hub)?;
+    let store = database.zip(policy).map(|(database, policy)| {
+        store::restore(&*database, &policy, hub)?;
         store::restore_access(&*database, &cluster.access)?;
         queues::restore(&*database, hub, now)?;
         Store::start(database, Marker::new(&data_dir), hub).map(Arc::new)
     });
-    let store =
-        store.transpose().map_err(|error| start::with_recovery(error, &data_dir, config.store.as_ref()))?;
+    let store = store.transpose().map_err(explain)?;
     let server = Arc::new(Server::new(hub.clone(), services, cluster, store.clone()));
     let signals = Signals::new(signals()).context("cannot wait for signals")?;
     held.pid_file.write(&serving).context("cannot write beside the pid file")?;

@@ -117,6 +117,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// The longest time that a drain may take.
     pub drain_deadline: Duration,
+    /// The options that were set by a flag, the environment or the file.
+    pub explicit: Vec<&'static str>,
 }
 
 /// The environment that the configuration depends on.
@@ -323,6 +325,7 @@ impl Stage {
             log_level,
             log_format,
             drain_deadline,
+            explicit: self.raw.values.keys().copied().collect(),
         }
     }
 

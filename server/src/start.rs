@@ -4,7 +4,7 @@
 
 mod database;
 
-pub use database::with_recovery;
+pub use database::{load_retention, with_recovery};
 
 use crate::access::operator::Token;
 use crate::access::{Access, Strangers};

@@ -59,7 +59,7 @@ pub struct Channel {
     /// Whether it was removed. Somebody may still have it.
     is_removed: AtomicBool,
     /// Whether that is configured for its name.
-    has_rule: bool,
+    has_rule: AtomicBool,
     /// How many groups got its last message, and the version of the patterns then.
     groups: AtomicUsize,
     groups_at: AtomicU64,
@@ -153,7 +153,7 @@ impl Channel {
             is_queued: AtomicBool::new(false),
             is_durable: AtomicBool::new(has_rule),
             is_removed: AtomicBool::new(false),
-            has_rule,
+            has_rule: AtomicBool::new(has_rule),
             groups: AtomicUsize::new(0),
             groups_at: AtomicU64::new(UNKNOWN),
             state: Mutex::new(state),
@@ -365,7 +365,8 @@ impl Channel {
         }
         let is_new = !std::mem::replace(&mut state.kept, true);
         if let Some(topic) = topic {
-            self.is_durable.store(topic.retention.is_some() || self.has_rule, Ordering::Relaxed);
+            self.is_durable
+                .store(topic.retention.is_some() || self.has_rule.load(Ordering::Relaxed), Ordering::Relaxed);
             // Also an empty one, because it is newer than the topics that other servers may still send.
             state.topic = Some(Box::new(topic));
         }
@@ -378,8 +379,13 @@ impl Channel {
         let mut state = self.state.lock();
         let freed = state.forget();
         state.topic = None;
-        self.is_durable.store(self.has_rule, Ordering::Relaxed);
+        self.is_durable.store(self.has_rule.load(Ordering::Relaxed), Ordering::Relaxed);
         (freed, std::mem::take(&mut state.kept))
+    }
+
+    /// Sets whether the channel is durable regardless of its topic. Takes effect when the topic is next set or deleted.
+    pub(crate) fn set_has_rule(&self, has_rule: bool) {
+        self.has_rule.store(has_rule, Ordering::Relaxed);
     }
 
     /// The topic, if there is one.

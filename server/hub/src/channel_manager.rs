@@ -375,8 +375,17 @@ impl ChannelManager {
         self.kept.lock().is_owner(name, client.key)
     }
 
+    /// Drops the retention that a channel had in the database at startup, before a command deletes or replaces it.
+    pub fn clear_stored_retention(&self, name: &str) {
+        self.history.remove_stored_retention(name);
+        if let Some(channel) = self.find(name) {
+            channel.set_has_rule(self.history.rule(name).is_some());
+        }
+    }
+
     /// Deletes a channel with its topic and history. Its subscribers stay. Returns whether there was anything.
     pub fn delete(&self, name: &str, at_ms: i64) -> bool {
+        self.clear_stored_retention(name);
         let mut kept = self.kept.lock();
         kept.note_deleted(name, at_ms);
         let Some(channel) = self.find(name) else { return false };

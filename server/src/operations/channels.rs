@@ -128,6 +128,9 @@ impl super::Server {
             retention: retention.unwrap_or(known.retention),
             is_deleted: false,
         });
+        if retention == Some(None) {
+            channels.clear_stored_retention(name);
+        }
         let changed = channels.keep(name, topic.as_ref(), creator, batch.now)?;
         if changed {
             self.cluster.peers.topic_set(name, topic.unwrap_or_default(), batch);

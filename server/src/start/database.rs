@@ -3,7 +3,7 @@
 
 use crate::config::Config;
 use crate::data_dir::{Flag, Marker, SQLITE_FILE};
-use crate::store::has_acl;
+use crate::store::{has_acl, RetentionPolicy};
 use anyhow::{anyhow, bail, Context};
 use hubbub_store::{Address, Database, Error, Kind, Postgres, Sqlite};
 use std::path::Path;
@@ -73,6 +73,24 @@ pub fn open(config: &Config, data_dir: &Path, name: &str) -> anyhow::Result<Opti
         marker.set(Flag::HasAcl).with_context(cannot_use_marker)?;
     }
     Ok(Some(database))
+}
+
+/// Stores the configured retention options, and fills in the omitted limits from earlier runs.
+pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Result<RetentionPolicy, Error> {
+    let mut policy = RetentionPolicy::load(database, &config.keep)?;
+    for (option, limit) in [
+        ("history-messages", &mut config.limits.history_messages),
+        ("history-bytes", &mut config.limits.history_bytes),
+        ("max-channels", &mut config.limits.max_channels),
+        ("files", &mut config.web.files),
+    ] {
+        policy.resolve_limit(option, limit, config.explicit.contains(&option));
+    }
+    // A full disk must not prevent the start that frees space.
+    if let Err(error) = policy.save(database) {
+        log::warn!("cannot store the retention options: {error}");
+    }
+    Ok(policy)
 }
 
 /// Adds recovery instructions to an error from opening or loading the database. `store` is `None` for SQLite.

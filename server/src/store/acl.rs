@@ -1,6 +1,6 @@
 //! Loads the access records at startup: all of them, or none. A skipped record could be a deny rule or a ban.
 
-use super::values;
+use super::{policy, values};
 use crate::access::records::{Entry, Record};
 use crate::access::{Access, DELIVERED_MS};
 use hubbub_hub::Now;
@@ -25,7 +25,7 @@ pub fn restore_access(database: &dyn Database, access: &Access) -> Result<(), Er
     let (mut records, mut invalid) = (Vec::new(), None);
     database.reader()?.access(&mut |key, at_ms, entry| {
         let is_expired_tombstone = entry.is_none() && key.starts_with("inbox/") && at_ms < expired_before_ms;
-        if is_expired_tombstone || key.starts_with(values::PREFIX) {
+        if is_expired_tombstone || key.starts_with(values::PREFIX) || key.starts_with(policy::PREFIX) {
             return;
         }
         match entry.map(serde_json::from_str::<Entry>).transpose() {

@@ -7,11 +7,13 @@
 mod acl;
 mod archive;
 mod health;
+mod policy;
 mod saver;
 mod values;
 
 pub use acl::{has_acl, is_acl_key, restore_access};
 pub use archive::{message, OnDisk};
+pub use policy::RetentionPolicy;
 pub use saver::{as_stored, save_channel};
 pub use values::keep_values;
 
@@ -66,7 +68,7 @@ pub type Then = Box<dyn FnOnce(&Hub, &mut Batch) + Send>;
 type Read = Box<dyn FnOnce(&dyn Reader) -> Then + Send>;
 
 /// Gives the hub what earlier runs of the server left in the database. Call it before any client comes.
-pub fn restore(database: &dyn Database, hub: &Hub) -> Result<(), Error> {
+pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
     let (reader, mut last_place) = (database.reader()?, database.last_place());
     let server = database.server();
     reader.schedules(&mut |row| {
@@ -77,15 +79,17 @@ pub fn restore(database: &dyn Database, hub: &Hub) -> Result<(), Error> {
     values::restore(&*reader, hub)?;
     let mut left_out = 0;
     reader.channels(&mut |row| {
+        let stored =
+            row.keep.map(|keep| Retention { seconds: keep.ms.map(|ms| ms / 1000), bytes: keep.bytes });
+        let retention = stored.filter(|stored| !policy.replaces(row.name, *stored));
+        if let Some(retention) = retention.filter(|_| row.topic.is_none()) {
+            hub.channels.history.set_stored_retention(row.name, retention);
+        }
         let topic = |topic: store::Topic<'_>| Topic {
             text: topic.text.to_owned(),
             by: topic.by.to_owned(),
             at_ms: topic.at_ms,
-            // A rule of the configuration may have changed.
-            retention: row
-                .keep
-                .filter(|_| hub.channels.history.rule(row.name).is_none())
-                .map(|keep| Retention { seconds: keep.ms.map(|ms| ms / 1000), bytes: keep.bytes }),
+            retention,
             is_deleted: false,
         };
         let restored = hub.channels.restore(Restored {
@@ -96,6 +100,10 @@ pub fn restore(database: &dyn Database, hub: &Hub) -> Result<(), Error> {
             kept: row.stays.then(|| row.topic.map(topic)),
             deleted_ms: row.deleted_ms,
         });
+        if let Some(retention) = retention.filter(|_| !restored) {
+            // The next publish opens the channel again, without its topic.
+            hub.channels.history.set_stored_retention(row.name, retention);
+        }
         left_out += usize::from(!restored);
     })?;
     if let Some((origin, mut watch)) = database.origin().zip(database.watch()?) {

@@ -6,4 +6,5 @@ mod commands;
 mod database;
 mod lists;
 mod replay;
+mod retention;
 mod text;

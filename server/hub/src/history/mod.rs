@@ -25,7 +25,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{is_inbox, Pattern};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -89,6 +89,8 @@ pub struct History {
     server: AtomicU32,
     /// Which channels are durable by their names.
     rules: OnceLock<Vec<(Pattern, Retention)>>,
+    /// Retention from the database, for channels that neither a rule nor their topic would give it. Overrides the rules.
+    stored_retention: Mutex<HashMap<Box<str>, Retention>>,
     /// Whether somebody saves what has changed.
     is_saved: AtomicBool,
     /// Whether whoever does that waits for the next change, and how to call it.
@@ -117,6 +119,7 @@ impl History {
             last_place: AtomicU64::new(0),
             server: AtomicU32::new(fastrand::u32(..=u32::from(u16::MAX))),
             rules: OnceLock::new(),
+            stored_retention: Mutex::default(),
             is_saved: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
             call: OnceLock::new(),
@@ -138,8 +141,20 @@ impl History {
         self.is_saved.store(true, Ordering::Relaxed);
     }
 
-    /// The first rule that covers a channel.
+    /// Keeps a channel durable with the retention found in the database. Call it before the channel is opened.
+    pub fn set_stored_retention(&self, channel: &str, retention: Retention) {
+        self.stored_retention.lock().insert(channel.into(), retention);
+    }
+
+    pub(crate) fn remove_stored_retention(&self, channel: &str) {
+        self.stored_retention.lock().remove(channel);
+    }
+
+    /// Returns a channel's retention unless its topic sets one: the stored one, or that of the first matching rule.
     pub fn rule(&self, channel: &str) -> Option<Retention> {
+        if let Some(retention) = self.stored_retention.lock().get(channel) {
+            return Some(*retention);
+        }
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         rules.iter().find(|(pattern, _)| pattern.matches(channel)).map(|(_, retention)| *retention)
     }

@@ -1,0 +1,77 @@
+//! Only an explicit command or a stored retention policy deletes data.
+
+use hubbub_tests::{on_every_store, Client, Disk};
+
+on_every_store!(
+    a_start_without_keep_preserves_a_durable_channel,
+    a_broader_rule_does_not_shorten_a_stored_retention,
+    an_explicit_change_replaces_a_stored_retention,
+    an_omitted_history_limit_keeps_its_stored_value,
+    a_channel_beyond_the_channel_limit_stays_durable,
+);
+
+/// Starts a hub, runs commands as the operator, and stops it, which saves and trims every changed channel.
+fn run(disk: &Disk, options: &[&str], commands: &[&str]) {
+    let mut hub = disk.hub().args(options.iter().copied()).start();
+    pipeline(&mut hub.operator(), commands);
+    hub.terminate();
+    assert!(hub.wait_end().success());
+}
+
+fn pipeline(client: &mut Client, commands: &[&str]) {
+    for command in commands {
+        client.say(command);
+    }
+    for command in commands {
+        client.reply(command).ok();
+    }
+}
+
+fn stored_messages(disk: &Disk, channel: &str) -> usize {
+    disk.sql(&format!("SELECT seq FROM history WHERE channel = '{channel}'")).len()
+}
+
+/// Returns each durable channel with its retention in hours.
+fn durable_channels(disk: &Disk) -> Vec<String> {
+    disk.sql("SELECT name, keep_ms / 3600000 FROM channel WHERE kept ORDER BY name")
+}
+
+fn a_start_without_keep_preserves_a_durable_channel(disk: &Disk) {
+    run(disk, &["--keep", "audit=9h"], &["publish audit x"; 300]);
+    for command in ["ping", "create audit", "topic audit logins", "ping"] {
+        run(disk, &[], &[command, "publish audit y"]);
+    }
+    assert_eq!(durable_channels(disk), ["audit|9"]);
+    let hub = disk.hub().start();
+    assert_eq!(hub.operator().ask("history audit").json()["messages"].as_array().unwrap().len(), 304);
+}
+
+fn a_broader_rule_does_not_shorten_a_stored_retention(disk: &Disk) {
+    run(disk, &["--keep", "a=9h,>=1h"], &["publish a x", "create b keep=8h", "publish c x"]);
+    run(disk, &["--keep", ">=1h"], &[]);
+    assert_eq!(durable_channels(disk), ["a|9", "b|8", "c|1"]);
+}
+
+fn an_explicit_change_replaces_a_stored_retention(disk: &Disk) {
+    run(disk, &["--keep", ">=9h"], &["publish a x", "publish b x", "publish c x"]);
+    run(disk, &["--keep", "a=2h,>=5h"], &[]);
+    assert_eq!(durable_channels(disk), ["a|2", "b|5", "c|5"]);
+    run(disk, &[], &["create a keep=1h", "create b keep=none", "delete c", "publish c y"]);
+    assert_eq!(durable_channels(disk), ["a|1"]);
+}
+
+fn an_omitted_history_limit_keeps_its_stored_value(disk: &Disk) {
+    let publish = format!("publish ops {}", "x".repeat(2_000));
+    run(disk, &["--history-messages", "1000", "--history-bytes", "1MiB"], &[publish.as_str(); 300]);
+    run(disk, &[], &["publish ops y"]);
+    assert_eq!(stored_messages(disk, "ops"), 301);
+    run(disk, &["--history-messages", "10"], &["publish ops y"]);
+    assert_eq!(stored_messages(disk, "ops"), 10);
+}
+
+fn a_channel_beyond_the_channel_limit_stays_durable(disk: &Disk) {
+    run(disk, &[], &["publish a x", "publish b x"]);
+    run(disk, &[], &["create z keep=9h", "publish z 1", "publish z 2"]);
+    run(disk, &["--max-channels", "2", "--history-messages", "1"], &["publish z 3"]);
+    assert_eq!(stored_messages(disk, "z"), 3);
+}
