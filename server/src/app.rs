@@ -45,6 +45,8 @@ const LOOK_AT_CLOCK: Duration = Duration::from_secs(60);
 /// How long a server that starts waits for its subscribers before it publishes what was due meanwhile. A guess: clients
 /// reconnect within seconds.
 const RECONNECTING: Duration = Duration::from_secs(5);
+/// The delay before retrying dead letters that could not be committed. A guess.
+const DEAD_LETTER_RETRY: Duration = Duration::from_secs(1);
 
 /// Serves until it is told to stop, and has stopped.
 ///
@@ -107,6 +109,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     rt::spawn(store::keep_values(hub.clone(), store.clone()));
     rt::spawn(enforce(server.clone(), writer.clone()));
     rt::spawn(queues::keep(writer.clone(), server.services.clone(), store.clone()));
+    rt::spawn(publish_dead_letters(server.clone(), writer.clone()));
     if let Some(tls) = &listener.tls {
         rt::spawn(tls.clone().keep_current());
         let _ = server.cluster.tls.set(tls.clone());
@@ -173,6 +176,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     shell.drain();
     protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
+    rt::before(deadline, flush_dead_letters(&server)).await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
     if let Some(store) = store {
@@ -418,6 +422,33 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
             Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())
         });
         rt::before(Instant::now() + left.min(LOOK_AT_CLOCK), changed).await;
+    }
+}
+
+/// Moves jobs that are out of attempts to their dead letter channels.
+async fn publish_dead_letters(server: Arc<Server>, writer: Arc<Writer>) {
+    loop {
+        let job_failed = server.hub.queues.job_failed.listen();
+        let mut commits = Vec::new();
+        for group in server.groups_with_failed_jobs() {
+            let mut batch = Batch::new(Now::read());
+            commits.push(server.publish_dead_letters(group, &mut batch));
+            writer.finish(batch).await;
+            rt::turn_of_long_work().await;
+        }
+
+        if commits.is_empty() {
+            job_failed.await;
+        } else if join_all(commits).await.iter().any(Result::is_err) {
+            rt::sleep(DEAD_LETTER_RETRY).await;
+        }
+    }
+}
+
+/// Waits until all failed jobs have become dead letters, so that a restart does not deliver them again.
+async fn flush_dead_letters(server: &Server) {
+    while !server.groups_with_failed_jobs().is_empty() {
+        rt::sleep(Duration::from_millis(10)).await;
     }
 }
 

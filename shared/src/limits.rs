@@ -57,6 +57,9 @@ pub const MAX_GROUPS: usize = 256;
 pub const MAX_QUEUES: usize = 1_000;
 /// How long such a group is remembered without members. A guess: longer than a holiday.
 pub const QUEUE_LIVES: Duration = Duration::from_secs(30 * 86_400);
+/// Bytes of dead letters retained per group, for [`QUEUE_LIVES`], unless a `--keep` rule covers them. Beyond it, the oldest
+/// are deleted. A guess.
+pub const MAX_DEAD_LETTER_BYTES: u64 = 1 << 30;
 /// Messages that a member may have at a time; over it: `bad-argument`. A guess.
 pub const MAX_IN_FLIGHT: u64 = 10_000;
 /// How long a member may take to answer, and how long a message may wait for its next attempt; over it: `bad-argument`. A

@@ -13,7 +13,6 @@ mod channel_manager;
 mod client;
 mod client_manager;
 mod counters;
-mod dead;
 mod fan_out;
 mod feed;
 pub mod format;
@@ -361,8 +360,7 @@ impl Hub {
 
     /// Ends a batch. Call it before the receivers are written to.
     pub fn settle(&self, batch: &mut Batch) {
-        while let Some(dead) = self.queues.serve(batch) {
-            dead.into_iter().for_each(|dead| self.bury(dead, batch));
+        while self.queues.serve(batch) {
             if batch.is_long() {
                 // Its task goes on.
                 self.queues.call();

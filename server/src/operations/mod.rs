@@ -5,6 +5,7 @@ mod access;
 mod channels;
 mod clients;
 mod context;
+mod dead_letters;
 mod durable;
 mod enforce;
 mod foreign;

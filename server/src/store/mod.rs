@@ -81,7 +81,9 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
     reader.channels(&mut |row| {
         let stored =
             row.keep.map(|keep| Retention { seconds: keep.ms.map(|ms| ms / 1000), bytes: keep.bytes });
-        let retention = stored.filter(|stored| !policy.replaces(row.name, *stored));
+        let default = hub.channels.history.default_retention(row.name);
+        let retention =
+            stored.filter(|stored| Some(*stored) != default && !policy.replaces(row.name, *stored));
         if let Some(retention) = retention.filter(|_| row.topic.is_none()) {
             hub.channels.history.set_stored_retention(row.name, retention);
         }

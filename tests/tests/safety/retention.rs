@@ -1,6 +1,7 @@
 //! Only an explicit command or a stored retention policy deletes data.
 
-use hubbub_tests::{on_every_store, Client, Disk};
+use hubbub_tests::disk::Store;
+use hubbub_tests::{on_every_store, Client, Disk, Hub};
 
 on_every_store!(
     a_start_without_keep_preserves_a_durable_channel,
@@ -8,6 +9,8 @@ on_every_store!(
     an_explicit_change_replaces_a_stored_retention,
     an_omitted_history_limit_keeps_its_stored_value,
     a_channel_beyond_the_channel_limit_stays_durable,
+    all_dead_letters_survive_a_kill,
+    dead_letters_have_a_configurable_retention,
 );
 
 /// Starts a hub, runs commands as the operator, and stops it, which saves and trims every changed channel.
@@ -74,4 +77,68 @@ fn a_channel_beyond_the_channel_limit_stays_durable(disk: &Disk) {
     run(disk, &[], &["create z keep=9h", "publish z 1", "publish z 2"]);
     run(disk, &["--max-channels", "2", "--history-messages", "1"], &["publish z 3"]);
     assert_eq!(stored_messages(disk, "z"), 3);
+}
+
+/// Publishes jobs to a non-durable channel and rejects each one. Returns a subscriber of the dead letters.
+fn fail_jobs(hub: &Hub, count: usize) -> Client {
+    let (mut worker, mut subscriber) = (hub.operator(), hub.operator());
+    subscriber.ask("subscribe $dead.w").ok();
+    worker.ask("subscribe jobs group=w ack=on attempts=1").ok();
+    pipeline(&mut hub.operator(), &vec!["publish jobs x"; count]);
+    for _ in 0..count {
+        let job = worker.event();
+        worker.ask(&format!("nack {}", job.get("delivery").as_str().unwrap())).ok();
+    }
+    subscriber
+}
+
+fn all_dead_letters_survive_a_kill(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut subscriber = fail_jobs(&hub, 500);
+    for _ in 0..500 {
+        assert_eq!(subscriber.event().get("data"), "x");
+    }
+    hub.kill();
+
+    let hub = disk.hub().start();
+    assert_eq!(hub.operator().ask("history $dead.w").json()["messages"].as_array().unwrap().len(), 500);
+}
+
+fn dead_letters_have_a_configurable_retention(disk: &Disk) {
+    let mut hub = disk.hub().start();
+    fail_jobs(&hub, 1);
+    hub.terminate();
+    assert!(hub.wait_end().success());
+    assert_eq!(disk.sql("SELECT count(*) FROM job"), ["0"]);
+    assert_eq!(durable_channels(disk), ["$dead.w|720"]);
+
+    for hours in [1, 9_000] {
+        run(disk, &["--keep", &format!("$dead.>={hours}h")], &[]);
+        run(disk, &[], &[]);
+        assert_eq!(durable_channels(disk), [format!("$dead.w|{hours}")]);
+    }
+}
+
+#[test]
+fn a_dead_letter_is_retried_until_the_database_accepts_it() {
+    let disk = Store::Sqlite.disk().unwrap();
+    run(&disk, &[], &[]);
+    disk.sql(
+        "CREATE TRIGGER outage BEFORE INSERT ON message WHEN new.headers LIKE '%attempts%'
+         BEGIN SELECT raise(ABORT, 'injected failure'); END",
+    );
+    let hub = disk.hub().start();
+    let mut subscriber = fail_jobs(&hub, 1);
+    hub.logged("injected failure");
+    subscriber.nothing_more();
+
+    disk.sql("DROP TRIGGER outage");
+    assert_eq!(subscriber.event().get("data"), "x");
+    assert_eq!(stored_messages(&disk, "$dead.w"), 1);
+}
+
+#[test]
+fn dead_letters_are_delivered_without_a_database() {
+    let hub = Hub::with(["--database=false"]);
+    assert_eq!(fail_jobs(&hub, 1).event().get("data"), "x");
 }

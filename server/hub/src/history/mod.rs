@@ -20,9 +20,9 @@ pub use turns::Turns;
 
 use crate::channel::{Channel, Retention};
 use crate::memory;
-use hubbub_shared::limits::Limits;
+use hubbub_shared::limits::{Limits, MAX_DEAD_LETTER_BYTES, QUEUE_LIVES};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{is_inbox, Pattern};
+use hubbub_shared::names::{is_dead, is_inbox, Pattern};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -156,7 +156,16 @@ impl History {
             return Some(*retention);
         }
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
-        rules.iter().find(|(pattern, _)| pattern.matches(channel)).map(|(_, retention)| *retention)
+        let rule =
+            rules.iter().find(|(pattern, _)| pattern.matches(channel)).map(|(_, retention)| *retention);
+        rule.or_else(|| self.default_retention(channel))
+    }
+
+    /// Returns the retention of a channel that no rule covers. Only dead letters have one, and only with a database.
+    pub fn default_retention(&self, channel: &str) -> Option<Retention> {
+        let retention =
+            Retention { seconds: Some(QUEUE_LIVES.as_secs()), bytes: Some(MAX_DEAD_LETTER_BYTES) };
+        (is_dead(channel) && self.is_saved()).then_some(retention)
     }
 
     /// The ids of the next messages: the first one. The others follow it.

@@ -12,7 +12,7 @@ mod state;
 pub mod words;
 
 pub use queue::{Changes, Job, Outcome, Queue};
-pub use state::{Counts, Dead, Group};
+pub use state::{Counts, Group};
 
 use crate::batch::Batch;
 use crate::channel_manager::ChannelManager;
@@ -20,6 +20,7 @@ use crate::client::Client;
 use crate::feed::{Bell, Feed, Key};
 use crate::remote::Remote;
 use crate::time::seconds;
+use event_listener::Event;
 use futures::task::AtomicWaker;
 use hubbub_shared::limits::{MAX_QUEUES, QUEUE_LIVES};
 use hubbub_shared::message_id::MessageId;
@@ -65,6 +66,8 @@ pub struct Queues {
     /// The task, and whether it has to look earlier than it wanted to.
     task: AtomicWaker,
     is_called: AtomicBool,
+    /// Notified when a queue has jobs in [`Queue::failed`].
+    pub job_failed: Event,
 }
 
 impl Queues {
@@ -129,23 +132,27 @@ impl Queues {
         Ok(())
     }
 
-    /// Hands out the jobs of the next group that has something to do. Returns the jobs that have failed for good; `None`
-    /// if there is nothing to do.
+    /// Hands out the jobs of the next group that has something to do. Returns false if there is nothing to do.
     #[inline]
-    pub fn serve(&self, batch: &mut Batch) -> Option<Vec<Dead>> {
-        self.bell.next().map(|feed| self.serve_one(&feed, batch))
+    pub fn serve(&self, batch: &mut Batch) -> bool {
+        let Some(feed) = self.bell.next() else { return false };
+        self.serve_one(&feed, batch);
+        true
     }
 
     #[cold]
-    fn serve_one(&self, feed: &Arc<Feed>, batch: &mut Batch) -> Vec<Dead> {
+    fn serve_one(&self, feed: &Arc<Feed>, batch: &mut Batch) {
         let mut state = self.state.lock();
         let lost = state.collect(feed, batch);
         if !state.is_draining {
             state.hand_out(feed, batch);
         }
         let is_sooner = state.is_sooner(&feed.key);
-        let dead = std::mem::take(&mut state.dead);
+        let has_failed = state.groups.get(&feed.key).is_some_and(|group| group.queue.has_failed());
         drop(state);
+        if has_failed {
+            self.job_failed.notify(1);
+        }
         if is_sooner {
             self.call();
         }
@@ -153,7 +160,6 @@ impl Queues {
             let (channel, group) = (feed.key.0.as_str(), &*feed.key.1);
             log::error!(channel, group, jobs = lost; "jobs are lost: there is no room in memory or on disk");
         }
-        dead
     }
 
     /// Calls the task: it has to look.

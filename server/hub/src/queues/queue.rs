@@ -83,6 +83,8 @@ enum State {
     Later(Instant),
     /// This one has it: the members here, or another server.
     With(u64),
+    /// Out of attempts, and waiting for its dead letter to be committed.
+    Failed,
 }
 
 /// The queue.
@@ -94,6 +96,8 @@ pub struct Queue {
     /// Jobs that the disk neither has nor gets.
     unsaved: BTreeSet<u64>,
     later: BTreeSet<(Instant, u64)>,
+    /// The reason for each job in [`State::Failed`].
+    failed: BTreeMap<u64, String>,
     bytes: usize,
     unsaved_bytes: usize,
     /// Some jobs after this place are only on disk, and how many. They are read before any later ones are handed out.
@@ -206,16 +210,19 @@ impl Queue {
         self.next().is_some()
     }
 
-    /// Somebody tells what became of a job. Returns it if it has failed for good. Whoever did it is believed, even if
+    /// Somebody tells what became of a job. Whoever did it is believed, even if
     /// its time was over; the rest counts only from the one who has it.
-    pub fn answer(&mut self, place: u64, from: u64, outcome: &Outcome, now: Instant) -> Option<Job> {
-        let entry = self.jobs.get_mut(&place)?;
+    pub fn answer(&mut self, place: u64, from: u64, outcome: &Outcome, now: Instant) {
+        let Some(entry) = self.jobs.get_mut(&place) else { return };
         if *outcome != Outcome::Done && entry.state != State::With(from) {
-            return None;
+            return;
         }
         match outcome {
             Outcome::Done => drop(self.remove(place)),
-            Outcome::Failed(_) => return self.remove(place),
+            Outcome::Failed(reason) => {
+                entry.state = State::Failed;
+                self.failed.insert(place, reason.clone());
+            }
             Outcome::Back => {
                 entry.job.attempt -= 1;
                 entry.state = State::Ready;
@@ -239,7 +246,16 @@ impl Queue {
                 }
             }
         }
-        None
+    }
+
+    /// Returns the jobs that are out of attempts, with the reasons. They stay in the queue until [`Queue::remove`].
+    pub fn failed(&self) -> impl Iterator<Item = (&Job, &str)> {
+        self.failed.iter().filter_map(|(place, reason)| Some((&self.jobs.get(place)?.job, reason.as_str())))
+    }
+
+    /// Returns whether [`Queue::failed`] has any jobs.
+    pub fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
     }
 
     /// Others get the jobs that a server had, because its link is lost.
@@ -361,6 +377,10 @@ impl Queue {
     /// Whether jobs should be read from disk.
     pub fn is_short(&self) -> bool {
         let Some(after) = self.more_after.filter(|_| !self.is_reading) else { return false };
+        if self.has_failed() && self.bytes > MAX_BYTES {
+            // Failed jobs stay in memory while the database rejects their dead letters.
+            return false;
+        }
         let mut ready = self.ready.range(..=after);
         ready.next().is_none() || self.bytes < FEW_BYTES && ready.nth(FEW - 1).is_none()
     }
@@ -408,13 +428,15 @@ impl Queue {
         }
     }
 
-    fn remove(&mut self, place: u64) -> Option<Job> {
+    /// Removes a job from the queue, and from the database at the next save.
+    pub fn remove(&mut self, place: u64) -> Option<Job> {
         let Entry { job, saved, is_on_disk, state } = self.jobs.remove(&place)?;
         if let Some((_, came)) = &mut self.catching_up {
             came.insert(place);
         }
         self.ready.remove(&place);
         self.unsaved.remove(&place);
+        self.failed.remove(&place);
         if let State::Later(at) = state {
             self.later.remove(&(at, place));
         }

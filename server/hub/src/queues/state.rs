@@ -65,17 +65,6 @@ pub struct Counts {
     pub in_flight: usize,
 }
 
-/// A job that has failed for good, and why.
-#[derive(Debug)]
-pub struct Dead {
-    /// The group.
-    pub group: Arc<str>,
-    /// The job.
-    pub job: Job,
-    /// Why.
-    pub reason: String,
-}
-
 /// A job that a member here has.
 pub(super) struct Held {
     pub client: Arc<Client>,
@@ -108,8 +97,6 @@ pub(super) struct State {
     by_deadline: BTreeSet<(Instant, u32)>,
     /// The linked servers.
     pub servers: BTreeMap<u64, Arc<dyn Remote>>,
-    /// Jobs that have failed for good, until they are published.
-    pub dead: Vec<Dead>,
     /// Whether the server stops. Then it hands out no more jobs.
     pub is_draining: bool,
     /// When to save what has changed.
@@ -326,10 +313,7 @@ impl State {
     fn answer(&mut self, key: &Key, place: u64, from: u64, outcome: Outcome, batch: &mut Batch) {
         let Some(group) = self.groups.get_mut(key) else { return };
         group.feed.ring();
-        let failed = group.queue.answer(place, from, &outcome, batch.now.instant);
-        if let (Some(job), Outcome::Failed(reason)) = (failed, outcome) {
-            self.dead.push(Dead { group: key.1.clone(), job, reason });
-        }
+        group.queue.answer(place, from, &outcome, batch.now.instant);
     }
 
     /// When something is due next. Sets the alarm.

@@ -122,7 +122,8 @@ impl World {
             }
             Step::Answer(n, outcome) if !self.held.is_empty() => {
                 let (place, who) = self.held.remove(n % self.held.len());
-                assert!(self.queue.answer(place, who, &outcome, self.now).is_none());
+                self.queue.answer(place, who, &outcome, self.now);
+                assert!(!self.queue.has_failed());
                 if outcome == Outcome::Done {
                     self.done.insert(place);
                 }
@@ -258,7 +259,7 @@ fn a_job_does_not_come_back_while_it_is_removed_from_disk() {
     // Somebody has the last one while those before it are dropped from memory.
     while queue.take(0).is_some() {}
     let now = Instant::now();
-    (1..=2).for_each(|place| drop(queue.answer(place, 0, &Outcome::Back, now)));
+    (1..=2).for_each(|place| queue.answer(place, 0, &Outcome::Back, now));
     queue.shrink(0);
     queue.answer(3, 0, &Outcome::Done, now);
     assert_eq!(queue.take(0).map(|job| job.place), Some(1));
