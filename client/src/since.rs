@@ -1,6 +1,7 @@
 //! [`Since`], the point in the past where a subscription starts. It is pure, except that an age counts from when it was
 //! made.
 
+use hubbub_shared::duration;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::quote;
 use hubbub_shared::Refusal;
@@ -75,7 +76,7 @@ impl FromStr for Since {
         if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
             return Ok(SystemTime::from(time).into());
         }
-        humantime::parse_duration(text).map(Since::from).map_err(|_| {
+        duration::parse(text).map(Since::from).map_err(|_| {
             let wanted = "a message's id, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
             Refusal::bad_argument(format!("{} is not {wanted}", quote(text)))
         })

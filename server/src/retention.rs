@@ -3,6 +3,7 @@
 
 use bytesize::ByteSize;
 use hubbub_hub::Retention;
+use hubbub_shared::duration;
 use hubbub_shared::names::{quote, Pattern};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ pub fn parse(text: &str) -> Result<Retention, String> {
     let (time, bytes) = text.split_once('/').map_or((text, None), |(time, bytes)| (time, Some(bytes)));
     let seconds = match time {
         "forever" => None,
-        _ => Some(humantime::parse_duration(time).map_err(|_| wrong())?.as_secs().max(1)),
+        _ => Some(duration::parse(time).map_err(|_| wrong())?.as_secs().max(1)),
     };
     let bytes = bytes.map(|bytes| bytes.parse::<ByteSize>().map(|size| size.as_u64())).transpose();
     Ok(Retention { seconds, bytes: bytes.map_err(|_| wrong())? })

@@ -33,6 +33,9 @@ pub const MAX_LIST_ROWS: usize = 10_000;
 pub const DEFAULT_LIST_ROWS: usize = 1_000;
 /// Services that one client may offer. A guess; over it: `too-many`.
 pub const MAX_SERVICES_PER_CLIENT: usize = 100;
+/// The longest duration in a command or an option: 1,000 years, so that timestamps keep a four-digit year. Over it:
+/// `bad-argument`.
+pub const MAX_DURATION: Duration = Duration::from_secs(1_000 * 31_557_600);
 /// Timeout of a request that sets none. The same as in NATS's tools.
 pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout of a request. A guess; over it: `bad-argument`.

@@ -254,6 +254,17 @@ fn there_is_one_way_in_for_publishes() {
     assert_eq!(callers, [Path::new("operations/publish.rs")]);
 }
 
+/// humantime's parser can panic, and returns values that overflow a clock.
+#[test]
+fn durations_are_parsed_by_the_checked_parser() {
+    for entry in ["server/src/lib.rs", "client/src/lib.rs", "client/src/bin/hubbub/main.rs"] {
+        for path in files(&root().join(entry)).into_keys() {
+            let text = std::fs::read_to_string(&path).unwrap().replace("humantime::format_", "");
+            assert!(!text.contains("humantime::"), "{} must use hubbub_shared::duration", path.display());
+        }
+    }
+}
+
 #[test]
 fn the_hub_has_no_io_and_no_runtime() {
     let manifest = std::fs::read_to_string(root().join("server/hub/Cargo.toml")).unwrap();

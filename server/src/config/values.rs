@@ -2,6 +2,7 @@
 //! would be right; the caller adds where the value came from. Called by the modules of [`super`].
 
 use bytesize::ByteSize;
+use hubbub_shared::duration;
 use hubbub_shared::names::{nearest, quote, ClientName};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -60,7 +61,7 @@ pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> Parsed<u64> {
 
 /// Parses a duration without bounds.
 pub fn duration_text(text: &str) -> Parsed<Duration> {
-    humantime::parse_duration(text.trim()).map_err(|_| {
+    duration::parse(text.trim()).map_err(|_| {
         let unit = match text.trim().parse::<u64>() {
             Ok(number) => format!("a duration needs a unit, such as {number}s or {number}ms"),
             Err(_) => "a duration such as 10s, 500ms or 1h 30m".to_owned(),

@@ -11,6 +11,7 @@ use event_listener::Event;
 use hubbub_hub::{format, Batch, Client, Farewell, Hub, Login, Now};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::Command;
+use hubbub_shared::duration;
 use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::Limits;
 use hubbub_shared::names::{quote, ClientName};
@@ -346,7 +347,7 @@ pub(super) fn moment(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
     if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
         return Some(time.timestamp_millis());
     }
-    let length = humantime::parse_duration(text).ok()?;
+    let length = duration::parse(text).ok()?;
     Some(now_ms.saturating_add(sign * i64::try_from(length.as_millis()).unwrap_or(i64::MAX)))
 }
 

@@ -7,6 +7,7 @@ use crate::cluster::questions::Question;
 use hubbub_hub::queues::Answer;
 use hubbub_hub::{is_servers_own, Since, Terms};
 use hubbub_shared::command::Command;
+use hubbub_shared::duration;
 use hubbub_shared::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::names::{channel_str, is_inbox, quote, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -82,7 +83,7 @@ pub(super) fn open(
 /// A length of time, such as `30s`.
 fn time(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
     let Some(text) = command.text(name)? else { return Ok(None) };
-    match humantime::parse_duration(&text) {
+    match duration::parse(&text) {
         Ok(time) if time <= MAX_JOB_TIME => Ok(Some(time)),
         _ => {
             let message =

@@ -1,5 +1,6 @@
 //! How numbers and lengths of time are typed, and how they are printed. Pure; every command uses it.
 
+use hubbub_shared::duration;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -22,9 +23,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     let time = match text.parse::<f64>() {
         Ok(seconds) if seconds.is_nan() || seconds < 0.0 => None,
         Ok(seconds) => Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)),
-        Err(_) => match humantime::parse_duration(text) {
+        Err(_) => match duration::parse(text) {
             Ok(time) => Some(time),
-            Err(humantime::DurationError::NumberOverflow) => Some(Duration::MAX),
+            Err(duration::ParseError::OutOfRange) => Some(Duration::MAX),
             Err(_) => None,
         },
     };

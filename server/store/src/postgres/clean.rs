@@ -71,10 +71,10 @@ fn clean_some(connection: &mut Connection, server: i32, now_ms: i64, most: i64) 
         SELECT ctid FROM hubbub.once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2))";
     let keys = connection.execute(delete, &[&(now_ms - ONCE_MS), &most])? as i64;
     // Those that have too much, in the order in which they are locked.
-    let select = "SELECT id, name IS NULL, coalesce(($1::bigint - keep_ms) << 13, 0), greatest(bytes - keep_bytes, 0), messages,
+    let select = "SELECT id, name IS NULL, greatest($1::bigint - keep_ms, 0) << 13, greatest(bytes - keep_bytes, 0), messages,
             bytes
         FROM hubbub.channel WHERE name IS NULL OR kept AND (bytes > keep_bytes
-            OR (SELECT min(place) FROM hubbub.message WHERE message.channel = channel.id) < (($1 - keep_ms) << 13))
+            OR (SELECT min(place) FROM hubbub.message WHERE message.channel = channel.id) < (greatest($1 - keep_ms, 0) << 13))
         ORDER BY id LIMIT $2 FOR UPDATE OF channel";
     let channels = connection.rows(select, &[&now_ms, &MAX_CHANNELS])?;
     let mut left = most;

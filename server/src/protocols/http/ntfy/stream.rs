@@ -10,6 +10,7 @@ use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
 use crate::operations::{Caller, Ongoing, Server};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
+use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::message_id::{MessageId, LENGTH};
 use hubbub_shared::names::Pattern;
@@ -259,7 +260,7 @@ fn since(request: &Request<'_>, is_poll: bool, now_ms: i64) -> Result<Since, Pro
         text if text.bytes().all(|byte| byte.is_ascii_digit()) && text.len() < 12 => {
             at(text.parse::<i64>().unwrap_or_default().saturating_mul(1000))
         }
-        text => match (text.parse::<MessageId>(), humantime::parse_duration(text)) {
+        text => match (text.parse::<MessageId>(), duration::parse(text)) {
             // Those of another server, before a move to this one, may name a time to come.
             (Ok(id), _) if id.unix_ms() > now_ms + 60_000 => everything,
             (Ok(id), _) => Since::After(id, false),

@@ -5,6 +5,7 @@ use super::{Mistake, Value};
 use crate::terminal::full::keys::Keymap;
 use chrono::format::{Item, StrftimeItems};
 use chrono::NaiveDate;
+use hubbub_shared::duration;
 use hubbub_shared::encoding::escape::needs_escape;
 use hubbub_shared::names::{nearest, quote, ClientName, Pattern};
 use std::collections::BTreeMap;
@@ -133,7 +134,7 @@ pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, Mistake> {
     if given.eq_ignore_ascii_case("never") {
         return Ok(None);
     }
-    let time = humantime::parse_duration(given).ok().filter(|time| AWAY.contains(time));
+    let time = duration::parse(given).ok().filter(|time| AWAY.contains(time));
     time.map(Some).ok_or_else(|| not(value, right))
 }
 

@@ -1,0 +1,43 @@
+//! The duration parser of the server, its configuration and the clients.
+
+use crate::limits::MAX_DURATION;
+use std::time::Duration;
+
+/// Bytes of a duration's text: enough for every unit spelled out once.
+const MAX_TEXT: usize = 128;
+
+/// The reason why [`parse`] rejected a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ParseError {
+    /// The text is not a sequence of numbers with units.
+    Invalid,
+    /// The value exceeds [`MAX_DURATION`].
+    OutOfRange,
+}
+
+/// Parses a duration such as `500ms` or `1h 30m`.
+///
+/// The result is at most [`MAX_DURATION`], so adding it to the current time cannot overflow.
+///
+/// # Errors
+///
+/// Fails if the text is malformed or the value is out of range.
+pub fn parse(text: &str) -> Result<Duration, ParseError> {
+    if text.is_empty() || text.len() > MAX_TEXT {
+        return Err(ParseError::Invalid);
+    }
+
+    // humantime panics if the sum of several terms overflows, so it gets one term at a time.
+    let (mut total, mut rest) = (Duration::ZERO, text);
+    while !rest.is_empty() {
+        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
+        let end = rest[unit..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |at| unit + at);
+        let term = humantime::parse_duration(&rest[..end]).map_err(|error| match error {
+            humantime::DurationError::NumberOverflow => ParseError::OutOfRange,
+            _ => ParseError::Invalid,
+        })?;
+        total = total.checked_add(term).filter(|sum| *sum <= MAX_DURATION).ok_or(ParseError::OutOfRange)?;
+        rest = &rest[end..];
+    }
+    Ok(total)
+}
