@@ -18,6 +18,7 @@ use crate::reload::Reload;
 use crate::rt;
 use crate::start::{self, Started};
 use crate::store::{self, OnDisk, Store};
+use crate::supervisor;
 use crate::systemd;
 use anyhow::Context;
 use async_signal::{Signal, Signals};
@@ -53,6 +54,7 @@ const DEAD_LETTER_RETRY: Duration = Duration::from_secs(1);
 /// systemd may have opened sockets already, where clients connect.
 pub fn run(config: Config, sockets: Vec<TcpListener>, reload: Reload) -> anyhow::Result<()> {
     let now = Now::read();
+    supervisor::install();
     memory::set_limit(config.limits.max_memory);
     let started = start::start(&config, sockets, now)?;
     rt::run(serve(config, started, reload, now))

@@ -23,5 +23,6 @@ mod rt;
 pub mod services;
 mod start;
 pub mod store;
+pub mod supervisor;
 pub mod systemd;
 pub mod translate;

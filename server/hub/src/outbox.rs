@@ -10,6 +10,7 @@ use crate::memory;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::io::IoSlice;
+use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 
 /// If the client's own bytes come first, only blocks of at least this size are queued by reference: those bytes
@@ -227,7 +228,11 @@ impl Outbox {
             return Push::Closed;
         }
         let before = queue.tail.len();
-        write(queue.own());
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| write(queue.own()))) {
+            // A partial message would corrupt the stream and the byte count.
+            queue.tail.truncate(before);
+            resume_unwind(panic);
+        }
         let added = queue.tail.len() - before;
         if added == 0 {
             if before == 0 {

@@ -5,12 +5,15 @@
 use super::listener::Port;
 use super::writer::{Turn, Writer};
 use crate::rt;
+use crate::supervisor;
 use hubbub_hub::buffers::{Received, MAX_PINNED};
 use hubbub_hub::{memory, Batch, Client, Farewell, Hub, Now, Stream};
+use hubbub_shared::refusal::{Code, Refusal};
 use std::cell::RefCell;
 use std::future::{poll_fn, Future};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -169,25 +172,53 @@ struct Connection {
     paused: bool,
     /// Whether the last read was left for later, because there is much to do.
     is_deferred: bool,
+    /// Whether [`Protocol::on_disconnect`] was called.
+    is_disconnected: bool,
     alarm: rt::Alarm,
+}
+
+/// Releases the client's slot, subscriptions and protocol state if the handler panics.
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+
+        let mut batch = Batch::new(Now::read());
+        self.hub().close(&self.client, internal_error(), &mut batch);
+        if !self.is_disconnected {
+            supervisor::isolate(|| self.protocol.on_disconnect("internal error", &mut batch));
+        }
+        let _ = self.writer.hand_over(batch);
+    }
+}
+
+fn internal_error() -> Farewell {
+    Farewell::Sent(Refusal::new(Code::Internal, "the connection handler failed; see the hub's log"))
 }
 
 /// Registers a client and serves it until its connection ends.
 pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, addr: SocketAddr) {
     let mut batch = Batch::new(Now::read());
     let client = writer.hub.open(addr, Some(stream), port.format, &mut batch);
+    let Some(protocol) = supervisor::isolate(|| (port.start)(&client, &mut batch)) else {
+        writer.hub.close(&client, internal_error(), &mut batch);
+        let _ = writer.hand_over(batch);
+        return;
+    };
     let connection = Connection {
         writer: writer.clone(),
-        protocol: (port.start)(&client, &mut batch),
+        protocol,
         client,
         undetected: Some(port.clone()),
         unread: Vec::new(),
         paused: false,
         is_deferred: false,
+        is_disconnected: false,
         alarm: rt::Alarm::default(),
     };
     let turn = writer.hand_over(batch);
-    rt::spawn(connection.serve(turn));
+    rt::spawn(supervisor::isolate_task(connection.serve(turn)));
 }
 
 impl Connection {
@@ -281,21 +312,35 @@ impl Connection {
             _ => self.writer.batch(),
         };
         batch.watch_clock();
-        let mut read_bytes = 0;
-        let progress = match ready {
-            Ready::ToRead => self.read(&mut batch, &mut read_bytes),
-            Ready::ToGoOn => self.go_on(&mut batch),
-            Ready::OutOfTime => {
-                self.protocol.on_deadline(&mut batch);
-                Progress::Going
+        let (mut read_bytes, mut progress) = (0, Progress::Going);
+        let turn = self.with_batch(batch, |this, batch| {
+            match ready {
+                Ready::ToRead => progress = this.read(batch, &mut read_bytes),
+                Ready::ToGoOn => progress = this.go_on(batch),
+                Ready::OutOfTime => this.protocol.on_deadline(batch),
             }
-        };
-        let is_deferred = std::mem::take(&mut self.is_deferred);
-        self.paused = batch.is_long() || is_deferred || self.protocol.is_blocked();
-        let turn = self.writer.hand_over(batch);
+            let is_deferred = std::mem::take(&mut this.is_deferred);
+            this.paused = batch.is_long() || is_deferred || this.protocol.is_blocked();
+        });
         // Only clients that send much at once are slowed down: their messages fill the queues.
         let pressed = turn.pressed && (self.paused || read_bytes >= READ / 2);
         (progress, pressed, turn)
+    }
+
+    /// Runs `work` and passes the batch to the writer, even if `work` panics: the outboxes that a lost batch lists
+    /// would never be flushed again.
+    fn with_batch(&mut self, mut batch: Batch, work: impl FnOnce(&mut Self, &mut Batch)) -> Turn {
+        let result = catch_unwind(AssertUnwindSafe(|| work(self, &mut batch)));
+        let turn = self.writer.hand_over(batch);
+        if let Err(panic) = result {
+            resume_unwind(panic);
+        }
+        turn
+    }
+
+    /// Runs `work` in a new batch, and waits until its output is written.
+    async fn write_with(&mut self, work: impl FnOnce(&mut Self, &mut Batch)) {
+        self.with_batch(Batch::new(Now::read()), work).written(&self.writer).await;
     }
 
     /// Runs commands that were read before, but had to wait for other clients' turns.
@@ -405,18 +450,14 @@ impl Connection {
     /// The client has closed its side. It still gets the replies that it waits for.
     async fn ended(&mut self, reason: &'static str) {
         if reason == CLOSED_BY_CLIENT {
-            let mut batch = Batch::new(Now::read());
-            self.protocol.on_eof(&self.unread, &mut batch);
-            self.writer.finish(batch).await;
+            self.write_with(|this, batch| this.protocol.on_eof(&this.unread, batch)).await;
             let client = self.client.clone();
             let nothing_pending = || !client.is_waiting();
             let (ended, timeout) = (Instant::now(), self.protocol.half_close_timeout());
             while client.outbox.is_open() && !nothing_pending() && ended.elapsed() < timeout {
                 let again = Instant::now() + KEEPALIVE.min(timeout);
                 if rt::before(again, answered(&client, nothing_pending)).await.is_none() {
-                    let mut batch = Batch::new(Now::read());
-                    self.protocol.send_keepalive(&mut batch);
-                    self.writer.finish(batch).await;
+                    self.write_with(|this, batch| this.protocol.send_keepalive(batch)).await;
                 }
             }
         }
@@ -428,14 +469,16 @@ impl Connection {
         if self.writer.is_crowded() || self.client.subscription_count() > MANY {
             rt::turn_of_long_work().await;
         }
-        let mut batch = Batch::new(Now::read());
-        // Its queue may have overflowed since this task last looked. Then that is why it leaves.
-        if self.client.outbox.is_overflowed() {
-            self.hub().close_overflowed(&self.client, &mut batch);
-        }
-        self.protocol.on_disconnect(reason, &mut batch);
-        self.hub().close(&self.client, Farewell::Left(reason), &mut batch);
-        self.writer.finish(batch).await;
+        self.write_with(|this, batch| {
+            // Its queue may have overflowed since this task last looked. Then that is why it leaves.
+            if this.client.outbox.is_overflowed() {
+                this.hub().close_overflowed(&this.client, batch);
+            }
+            this.is_disconnected = true;
+            this.protocol.on_disconnect(reason, batch);
+            this.hub().close(&this.client, Farewell::Left(reason), batch);
+        })
+        .await;
     }
 }
 

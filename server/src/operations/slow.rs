@@ -2,6 +2,7 @@
 
 use super::context::{Result, Server};
 use crate::services::pool::{Ticket, Turn};
+use crate::supervisor;
 use hubbub_hub::Client;
 use parking_lot::Mutex;
 use std::hash::BuildHasher;
@@ -30,7 +31,11 @@ impl<T: Send + 'static> Slow<T> {
         let id = NEXT.fetch_add(1, Ordering::Relaxed);
         client.pending_commands.fetch_add(1, Ordering::AcqRel);
         let submitted = server.services.pool.submit(turn, id, move |_| {
-            *done.lock() = Some(work());
+            match supervisor::isolate(work) {
+                Some(value) => *done.lock() = Some(value),
+                // No result will come, so end the connection that waits for it.
+                None => waiting.outbox.fail(),
+            }
             waiting.pending_commands.fetch_sub(1, Ordering::AcqRel);
             waiting.task.wake();
             Ok(String::new())

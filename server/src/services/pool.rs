@@ -5,12 +5,12 @@
 //! executor, which replies. Threads start when there is work for the first time. Dropping a [`Ticket`] cancels its
 //! work, even after it has started.
 
+use crate::supervisor;
 use hubbub_builtin::Cancelled;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
-use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 
 /// The longest queue. A guess: at some milliseconds each, about as many jobs as can be done within a minute, the
@@ -203,7 +203,7 @@ impl Drop for Pool {
 
 /// Runs work that may panic. A panic ends only this request.
 pub fn guarded(work: impl FnOnce() -> Result<String, Refusal>) -> Result<String, Refusal> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+    supervisor::isolate(work).unwrap_or_else(|| {
         Err(Refusal::new(Code::Internal, "the service failed on this request; see the hub's log"))
     })
 }

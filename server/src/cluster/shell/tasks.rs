@@ -4,12 +4,12 @@
 use super::{Shell, MAX_PACKET};
 use crate::cluster::link;
 use crate::rt::{self, Acceptor};
+use crate::supervisor::isolate_task;
 use futures::channel::oneshot;
 use futures::future::{select, Either};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,10 +36,11 @@ pub(super) async fn accept(shell: Arc<Shell>, acceptor: Acceptor) {
                 handshakes.push_back(handshake);
                 let shell = shell.clone();
                 rt::spawn(async move {
-                    let proven = match select(displaced, pin!(link::accept(&shell, socket, addr))).await {
-                        Either::Left(_) => None,
-                        Either::Right((proven, _)) => proven,
-                    };
+                    let proven =
+                        match select(displaced, isolate_task(link::accept(&shell, socket, addr))).await {
+                            Either::Left(_) => None,
+                            Either::Right((proven, _)) => proven,
+                        };
                     if let Some((met, socket, rest)) = proven {
                         link::run(shell, socket, met, rest, false).await;
                     }

@@ -1,0 +1,53 @@
+//! The panic policy. A panic inside [`isolate`] or [`isolate_task`] fails one connection or request. Any other panic,
+//! in any task or thread, ends the process with a failure, so that the service manager restarts it: a server without
+//! its writer, its timers or its ACL enforcement must not keep accepting clients.
+
+use crate::logging;
+use std::cell::Cell;
+use std::future::{poll_fn, Future};
+use std::panic::{self, AssertUnwindSafe};
+use std::task::Poll;
+use std::time::Duration;
+use std::{process, thread};
+
+/// How long a fatal panic waits for the log, whose own thread may be the one that panicked.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+thread_local! {
+    static IS_ISOLATED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes every panic that is not isolated exit with status 1, after the current panic hook has reported it.
+pub fn install() {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if IS_ISOLATED.get() {
+            return report(info);
+        }
+
+        let _ = thread::Builder::new().spawn(|| {
+            thread::sleep(LOG_TIMEOUT);
+            process::exit(1);
+        });
+        report(info);
+        log::error!("a background task failed; exiting");
+        logging::finish();
+        process::exit(1);
+    }));
+}
+
+/// Runs `work`, and returns `None` if it panics.
+pub fn isolate<T>(work: impl FnOnce() -> T) -> Option<T> {
+    let outer = IS_ISOLATED.replace(true);
+    let result = panic::catch_unwind(AssertUnwindSafe(work));
+    IS_ISOLATED.set(outer);
+    result.ok()
+}
+
+/// Wraps a future so that a panic completes it with the default output. The future must release its resources on drop.
+pub fn isolate_task<T: Default>(future: impl Future<Output = T>) -> impl Future<Output = T> {
+    let mut future = Box::pin(future);
+    poll_fn(move |context| {
+        isolate(|| future.as_mut().poll(context)).unwrap_or_else(|| Poll::Ready(T::default()))
+    })
+}

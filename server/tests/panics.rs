@@ -1,0 +1,152 @@
+//! The panic policy, tested with a protocol that panics on request.
+
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
+
+use hubbub_hub::{format, Batch, Client, Hub, Now};
+use hubbub_server::access::Access;
+use hubbub_server::cluster::ServerManager;
+use hubbub_server::net::connection::{Input, Protocol};
+use hubbub_server::net::listener::{Listener, Port};
+use hubbub_server::net::writer::Writer;
+use hubbub_server::operations::{Server, Slow};
+use hubbub_server::services::Services;
+use hubbub_server::supervisor;
+use hubbub_shared::limits::Limits;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+static DISCONNECTS: AtomicUsize = AtomicUsize::new(0);
+static FAIL_START: AtomicBool = AtomicBool::new(false);
+
+/// Broadcasts a line, and then panics in the callback that the line names.
+struct Faulty {
+    server: Arc<Server>,
+    client: Arc<Client>,
+    fault: String,
+    job: Option<Slow<()>>,
+}
+
+impl Protocol for Faulty {
+    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+        let line = input.unread();
+        self.fault = String::from_utf8_lossy(line).trim().to_owned();
+        for client in self.server.hub.clients.all() {
+            batch.write(&client, 0, |out| out.extend(line));
+        }
+        match &*self.fault {
+            "data" | "twice" => panic!("in on_data"),
+            "encoder" => drop(batch.write(&self.client, 0, |out| {
+                out.extend(b"partial");
+                panic!("in an encoder");
+            })),
+            "worker" => self.job = Slow::start(&self.server, &self.client, || panic!("in a worker")).ok(),
+            _ => {}
+        }
+        line.len()
+    }
+
+    fn is_finished(&self) -> bool {
+        assert_ne!(self.fault, "poll");
+        false
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.job.is_some()
+    }
+
+    fn on_eof(&mut self, _: &[u8], _: &mut Batch) {
+        assert_ne!(self.fault, "eof");
+    }
+
+    fn on_disconnect(&mut self, _: &'static str, _: &mut Batch) {
+        DISCONNECTS.fetch_add(1, Ordering::SeqCst);
+        assert!(self.fault != "disconnect" && self.fault != "twice");
+    }
+}
+
+fn serve() -> (SocketAddr, Arc<Writer>) {
+    let services = Arc::<Services>::default();
+    services.pool.set_max_threads(1);
+    let access = Access::for_all().into();
+    let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
+    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
+    let writer = Writer::start(hub.clone());
+    let server = Arc::new(Server::new(hub, services, Arc::new(cluster), None));
+    let port = Port {
+        format: &format::TEXT,
+        detect: Vec::new(),
+        start: Box::new(move |client, _| {
+            assert!(!FAIL_START.swap(false, Ordering::SeqCst));
+            Box::new(Faulty {
+                server: server.clone(),
+                client: client.clone(),
+                fault: String::new(),
+                job: None,
+            })
+        }),
+    };
+    let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let addr = listener.addr().unwrap();
+    drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
+    (addr, writer)
+}
+
+#[test]
+fn a_panicking_handler_releases_its_connection_and_spares_the_others() {
+    let (addr, writer) = serve();
+    let connect = |line: &str| {
+        let mut stream = TcpStream::connect(addr).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(line.as_bytes()).unwrap();
+        stream
+    };
+    let mut bystander = BufReader::new(connect("ready\n")).lines();
+    assert_eq!(bystander.next().unwrap().unwrap(), "ready");
+
+    FAIL_START.store(true, Ordering::SeqCst);
+    assert!(std::io::read_to_string(connect("")).unwrap().contains("handler failed"));
+
+    for (n, fault) in ["data", "encoder", "poll", "eof", "disconnect", "twice", "worker"].iter().enumerate() {
+        let mut stream = connect(&format!("{fault}\n"));
+        let _ = stream.shutdown(Shutdown::Write);
+        let mut received = String::new();
+        stream.read_to_string(&mut received).expect(fault);
+        assert!(!received.contains("partial"), "{received}");
+        assert_eq!(bystander.next().unwrap().unwrap(), *fault);
+
+        let deadline = Instant::now() + TIMEOUT;
+        while writer.sockets.open() > 1 {
+            assert!(Instant::now() < deadline, "{fault}: the slot leaked");
+            std::thread::yield_now();
+        }
+        assert_eq!((writer.hub.clients.count(), DISCONNECTS.load(Ordering::SeqCst)), (1, n + 1), "{fault}");
+    }
+}
+
+/// Runs itself in a child process for each place of a panic.
+#[test]
+fn only_a_background_panic_ends_the_process() {
+    const PLACE: &str = "HUBBUB_TESTS_PANIC_IN";
+    if let Ok(place) = std::env::var(PLACE) {
+        supervisor::install();
+        async_std::task::block_on(supervisor::isolate_task::<()>(async { panic!("isolated") }));
+        match &*place {
+            "task" => drop(async_std::task::spawn(async { panic!("in a task") })),
+            "thread" => drop(std::thread::spawn(|| panic!("in a thread"))),
+            _ => return,
+        }
+        return std::thread::park_timeout(TIMEOUT);
+    }
+
+    for (place, status) in [("connection", 0), ("task", 1), ("thread", 1)] {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.arg("only_a_background_panic").env(PLACE, place).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{place}: {output:?}");
+    }
+}
