@@ -373,7 +373,7 @@ impl Stage {
         if max_queue < max_frame.max(max_line) {
             self.raw.warnings.push(format!(
                 "max-queue ({}) is less than the longest message that max-frame ({}) and max-line ({}) \
-                 allow: such a message closes every client that receives it",
+                 allow: messages above half of max-queue are refused",
                 show_bytes(&max_queue),
                 show_bytes(&max_frame),
                 show_bytes(&max_line)

@@ -154,6 +154,15 @@ pub struct Limits {
     pub persistent_timeout_s: u64,
 }
 
+impl Limits {
+    /// Bytes of a message's payload and headers after Base64 and escaping; over it: `too-large`. Half a queue, because
+    /// publishers are slowed down once a receiver has filled the other half.
+    #[inline]
+    pub fn max_message(&self) -> usize {
+        self.max_queue / 2
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Limits {

@@ -7,6 +7,7 @@ use crate::cluster::lists::{self, row_bytes, LOOK};
 use crate::cluster::questions::{self, Delivered, DirectFrom, Question};
 use crate::cluster::server_manager::as_servers;
 use crate::services::{Answers, Asked};
+use hubbub_hub::check_size;
 use hubbub_hub::{seconds, Batch, Client, Stamp};
 use hubbub_shared::access::Kind as About;
 use hubbub_shared::encoding::{Direct, Out, Payload};
@@ -212,6 +213,7 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let to = call.command.required("to")?;
     let payload = payload(call.command, "data").ok_or_else(|| call.command.missing("data"))?;
+    check_size(payload.raw(), None, &call.server.hub.limits)?;
     call.caller.spend(1, || payload.raw().len(), call.batch.now)?;
     let is_away = |found: &Result<Found>| match found {
         Err(refusal) => refusal.code == Code::NoSuchClient,

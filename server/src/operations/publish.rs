@@ -5,6 +5,7 @@ use super::durable::{Ack, Durable};
 use crate::cluster::questions::{Question, TakenThere};
 use crate::services::Asked;
 use hubbub_hub::buffers::Received;
+use hubbub_hub::check_size;
 use hubbub_hub::once::{Keys, Part, Taken};
 use hubbub_hub::{Batch, Channel, Hub, Item, Now, Published, Publisher, Reach};
 use hubbub_shared::access::{Kind, Right};
@@ -86,7 +87,10 @@ impl Server {
     /// How many messages may be published together.
     #[inline]
     pub fn max_run(&self, grant: &Grant) -> usize {
-        self.hub.channels.max_run(&grant.channel)
+        /// Bytes that a format adds to a payload at most: channel, sender, origin, id and time.
+        const ENVELOPE: usize = 512;
+        // A run is queued whole, and an MQTT publish with a topic alias has only eight bytes.
+        self.hub.channels.max_run(&grant.channel).min(self.hub.limits.max_queue.div_ceil(4 * ENVELOPE))
     }
 
     /// Publishes a run of messages with keys. Those that were taken before are answered as the first time, and not
@@ -180,6 +184,7 @@ impl Server {
             return self.publish_keyed(caller, &again, messages, once, acks, batch);
         }
         let Messages { items, echo, received } = messages;
+        items.iter().try_for_each(|item| check_size(item.payload.raw(), item.headers, &self.hub.limits))?;
         let bytes = || items.iter().map(|item| item.payload.raw().len()).sum();
         caller.spend(items.len(), bytes, batch.now)?;
         let client = caller.client.as_ref();

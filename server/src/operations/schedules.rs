@@ -11,6 +11,7 @@ use crate::cluster::questions::Question;
 use crate::cluster::schedules::{self, cancel as cancel_here};
 use crate::services::{Answers, Asked, LookUp};
 use chrono::Local;
+use hubbub_hub::check_size;
 use hubbub_hub::{Batch, Item, Publisher, Reach, Scheduled, Stamp};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::clock;
@@ -39,6 +40,7 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
         None | Some(Value::Json("null")) => None,
         Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?.to_owned()),
     };
+    check_size(payload.raw(), headers.as_deref(), &server.hub.limits)?;
     let reply = command.text("reply")?.map(|reply| channel_str(&reply).map(str::to_owned)).transpose()?;
     let new = Arc::new(Scheduled {
         id: server.hub.channels.history.next_id(batch.now.unix_ms, 1),

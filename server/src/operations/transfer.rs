@@ -6,6 +6,7 @@ use super::context::{ask, ask_disk, in_parts, no_such_channel, Asker, Call, Outc
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
 use crate::services::{Asked, Import, LookUp, Page};
+use hubbub_hub::check_size;
 use hubbub_hub::{is_servers_own, Since};
 use hubbub_shared::command::Value;
 use hubbub_shared::event::Message;
@@ -73,6 +74,10 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     batch.worked(raw.len());
     let latest = MessageId::place_at(batch.now.unix_ms + 1);
     messages.iter().try_for_each(|message| check(message, latest))?;
+    for message in &messages {
+        let headers = message.headers.as_ref().and_then(|headers| serde_json::to_string(headers).ok());
+        check_size(message.data.get(), headers.as_deref(), &server.hub.limits)?;
+    }
     let channels: BTreeSet<&str> = messages.iter().map(|message| message.channel.as_str()).collect();
     let (hub, mut recent) = (&server.hub, BTreeSet::new());
     for name in channels {

@@ -9,6 +9,7 @@ use crate::operations::{
     Server,
 };
 use hubbub_hub::buffers::Received;
+use hubbub_hub::check_size;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::{format, Batch, Client, Farewell, Item, Now};
 use hubbub_shared::command::{Command, Value};
@@ -288,6 +289,8 @@ impl Session {
             None | Some(Value::Json("null")) => None,
             Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?),
         };
+        // Checked early, so that an oversized message does not fail the rest of its run.
+        check_size(payload.raw(), headers, &server.hub.limits)?;
         let reply = if command.values[REPLY].is_some() { command.text("reply")? } else { None };
         if let Some(reply) = &reply {
             channel_str(reply)?;
@@ -352,6 +355,9 @@ impl Session {
             }
             (payload, grant)
         };
+        if check_size(payload.raw(), None, &server.hub.limits).is_err() {
+            return false;
+        }
         if let Some(grant) = grant {
             self.flush_run(run, server, batch);
             run.begin(grant, server);

@@ -17,6 +17,7 @@ pub use remote::{
 use dispatch::{builtin, builtins, reply, Dispatch};
 use event_listener::Event;
 use hubbub_builtin::{Builtin, Effort, Task};
+use hubbub_hub::check_size;
 use hubbub_hub::once::Keys;
 use hubbub_hub::{memory, Batch, Client, Hub, Observer, NANOSECONDS_A_UNIT};
 use hubbub_shared::encoding::{Out, Payload};
@@ -209,6 +210,7 @@ impl Services {
         batch: &mut Batch,
     ) -> Result<(), Refusal> {
         let NewRequest { payload, within, re, turn, .. } = *request;
+        check_size(payload.raw(), None, &hub.limits)?;
         let name = check_name(request.service)?;
         if let Some(key) = request.once {
             Keys::new(key.into(), 0)?;
@@ -344,6 +346,7 @@ impl Services {
         hub: &Hub,
         batch: &mut Batch,
     ) -> Result<(), Refusal> {
+        check_size(answer.map_or_else(|error| error, Payload::raw), None, &hub.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
         let Some(pending) = id.and_then(|id| self.take(id, provider.key, answer.is_ok(), batch)) else {
             let message = "you have no such request; it may have timed out or been given to another provider";

@@ -6,6 +6,7 @@ use super::write::violation;
 use super::{is_subject, Connection, LOOK};
 use crate::operations::{self, Call, NewRequest, Run, Server};
 use crate::translate::{each_header, Draft, SUBJECTS};
+use hubbub_hub::check_size;
 use hubbub_hub::{Batch, Handler};
 use hubbub_shared::command::{Command, Verb, MAX_ARGS};
 use hubbub_shared::encoding::Payload;
@@ -57,6 +58,8 @@ impl Connection {
         let subject = publish.subject;
         let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
         let draft = Draft::new(publish.payload, read::headers(publish.headers)?, reply);
+        // Checked early, so that an oversized message does not fail the rest of its run.
+        check_size(&draft.payload, draft.headers.as_deref(), &server.hub.limits)?;
         let is_alike = |first: &Draft<'_>| first.reply.is_some() == draft.reply.is_some();
         if !run.takes(subject) || !run.drafts.first().is_some_and(is_alike) {
             self.flush(run, server, batch);

@@ -7,6 +7,7 @@ use super::super::{message, record};
 use super::{Answer, Connection, Messages, MAX_ALIASES};
 use crate::operations::Server;
 use crate::translate::TOPICS;
+use hubbub_hub::check_size;
 use hubbub_hub::{Batch, Published};
 use hubbub_shared::limits::MAX_CHANNEL_BYTES;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -43,7 +44,10 @@ impl Connection {
         batch: &mut Batch,
     ) -> Result<(), Failure> {
         let topic = self.topic(message)?;
-        let mut draft = message::draft(message, Some(batch.now.unix_ms));
+        // Checked early, so that an oversized message does not fail the rest of its run.
+        let mut draft = message::draft(message, Some(batch.now.unix_ms)).and_then(|draft| {
+            check_size(&draft.payload, draft.headers.as_deref(), &server.hub.limits).map(|()| draft)
+        });
         let is_repeated = message.qos == 2 && self.session.state.lock().record.received.contains(&packet);
         if !messages.run.takes(&topic) || message.retain || is_repeated || draft.is_err() {
             self.flush(messages, server, batch)?;

@@ -1,0 +1,64 @@
+//! The size limit of a message. It applies to the encoded size, because a message that does not fit into an outbox
+//! disconnects its receivers. Publishes, schedules, imports, direct messages, requests and responses are checked here.
+
+use crate::memory;
+use hubbub_shared::encoding::escape::{is_plain, needs_escape};
+use hubbub_shared::limits::Limits;
+use hubbub_shared::refusal::{Code, Refusal};
+
+/// The most that escaping multiplies a length by: a control character becomes `\u0001`.
+const MAX_EXPANSION: usize = 6;
+/// The same for printable ASCII: JSON's `\b` may be encoded again as `\u0008`.
+const MAX_PLAIN_EXPANSION: usize = 3;
+/// Encoded bytes up to which free memory is not consulted, as in an outbox.
+const SMALL: usize = 16 << 10;
+
+/// Checks that a payload and its headers fit into a receiver's outbox in every format.
+///
+/// # Errors
+///
+/// `too-large` above [`Limits::max_message`], and `too-many` if memory is too short to queue the message.
+#[inline]
+pub fn check_size(payload: &str, headers: Option<&str>, limits: &Limits) -> Result<(), Refusal> {
+    let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
+    if (payload.len() + headers.len()) * MAX_EXPANSION <= max.min(SMALL) {
+        return Ok(());
+    }
+    check_large([payload, headers], max)
+}
+
+fn check_large(parts: [&str; 2], max: usize) -> Result<(), Refusal> {
+    // Encoding uses memory too, so less is free by the time the message is queued.
+    let fits = |bytes: usize| bytes <= max && (bytes <= SMALL || memory::may_hold(bytes + bytes / 2));
+    let length = parts[0].len() + parts[1].len();
+    if fits(length * MAX_EXPANSION)
+        || fits(length * MAX_PLAIN_EXPANSION) && parts.iter().all(|part| is_plain(part.as_bytes()))
+    {
+        return Ok(());
+    }
+
+    let bytes: usize = parts.into_iter().map(escaped_len).sum();
+    if bytes > max {
+        let message =
+            format!("a message may have at most {max} bytes with its headers and escapes, not {bytes}");
+        return Err(Refusal::new(Code::TooLarge, message));
+    }
+    fits(bytes).then_some(()).ok_or_else(memory::refusal)
+}
+
+/// Returns an upper bound of the bytes of `text` in a JSON string or a text line.
+fn escaped_len(text: &str) -> usize {
+    let (mut bytes, mut previous) = (0, ' ');
+    for c in text.chars() {
+        bytes += match c {
+            '"' | '\\' | '\t' => 2,
+            'b' | 'f' | 'r' if previous == '\\' => 4,
+            ' '..='~' => 1,
+            '\n' => 3,
+            c if needs_escape(c) => 5 + c.len_utf8(),
+            c => c.len_utf8(),
+        };
+        previous = c;
+    }
+    bytes
+}
