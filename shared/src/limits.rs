@@ -31,6 +31,10 @@ pub const MAX_HEADERS: usize = 64;
 pub const MAX_LIST_ROWS: usize = 10_000;
 /// Rows of `clients` if the caller sets no limit. A guess.
 pub const DEFAULT_LIST_ROWS: usize = 1_000;
+/// Rules of one token; over it: `too-many`. A guess: users choose them, and each authorization reads all.
+pub const MAX_TOKEN_RULES: usize = 100;
+/// Rules of one account, or of `everyone`; over it: `too-many`. A guess at 30 µs per authorization.
+pub const MAX_ACCOUNT_RULES: usize = 1_000;
 /// Services that one client may offer. A guess; over it: `too-many`.
 pub const MAX_SERVICES_PER_CLIENT: usize = 100;
 /// The longest duration in a command or an option: 1,000 years, so that timestamps keep a four-digit year. Over it:

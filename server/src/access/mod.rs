@@ -290,11 +290,11 @@ impl Access {
         if let Some(rule) = why.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject)) {
             message += &format!(": {} is closed to you", quote(&rule.subject.to_string()));
         }
-        let rules: Vec<Rule> = match known.token_of(login) {
-            Some(can) => can.to_vec(),
-            None => self.rules_of(known, login).cloned().collect(),
+        let widest = match known.token_of(login) {
+            Some(can) => rules::widest(can.iter(), right, subject),
+            None => rules::widest(self.rules_of(known, login), right, subject),
         };
-        if let Some(part) = rules::widest(rules.iter(), right, subject) {
+        if let Some(part) = widest {
             message += &format!("; {} is allowed", quote(&part.to_string()));
         } else if login.is_none_or(|login| login.account.is_none()) {
             message += "; log in first";

@@ -2,6 +2,14 @@
 //! everyone, and among these the more specific one. Pure.
 
 use hubbub_shared::access::{Access, Right, Rule, Subject};
+use std::collections::HashSet;
+
+/// Candidates that [`widest`] evaluates. Each costs a pass over all rules.
+const MAX_SUGGESTIONS: usize = 8;
+
+fn has_wildcard(subject: &Subject) -> bool {
+    subject.pattern.contains(['*', '>'])
+}
 
 /// The more specific rules come first, so that [`decide`] finds them first.
 fn order(subject: &Subject) -> impl Ord + '_ {
@@ -31,15 +39,20 @@ pub fn decide<'a>(
     right: Right,
     subject: &Subject,
 ) -> Result<&'a Rule, Option<&'a Rule>> {
-    let mut allowed: Vec<&Rule> = Vec::new();
+    // Only a wildcard covers a subject other than itself, so only wildcards need a scan.
+    let (mut allowed, mut wildcards) = (HashSet::new(), Vec::new());
     for rule in rules.filter(|rule| rule.subject.overlaps(subject)) {
         let gives = rule.access.gives(right);
         if rule.subject.covers(subject) {
             return if gives { Ok(rule) } else { Err(Some(rule)) };
         }
         if gives {
-            allowed.push(rule);
-        } else if !allowed.iter().any(|earlier| earlier.subject.covers(&rule.subject)) {
+            if allowed.insert(&rule.subject) && has_wildcard(&rule.subject) {
+                wildcards.push(&rule.subject);
+            }
+        } else if !allowed.contains(&rule.subject)
+            && !wildcards.iter().any(|earlier| earlier.covers(&rule.subject))
+        {
             return Err(Some(rule));
         }
     }
@@ -52,14 +65,18 @@ pub fn widest<'a>(
     right: Right,
     subject: &Subject,
 ) -> Option<Subject> {
+    if !has_wildcard(subject) {
+        return None;
+    }
     let with = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
     // A closed part may begin deeper: `*` and `*.*` are parts of `>`.
     let stem = subject.pattern.strip_suffix('>').map(|stem| [format!("{stem}*.*"), format!("{stem}*")]);
     let inside = rules.clone().filter(|rule| rule.access.gives(right) && subject.covers(&rule.subject));
     let mut parts: Vec<Subject> = inside.map(|rule| rule.subject.clone()).collect();
     parts.extend(stem.into_iter().flatten().map(with));
-    parts.sort_by_key(|part| std::cmp::Reverse(part.rank()));
-    parts.into_iter().find(|part| part.kind == subject.kind && decide(rules.clone(), right, part).is_ok())
+    parts.retain(|part| part.kind == subject.kind);
+    parts.sort_by_cached_key(|part| std::cmp::Reverse(part.rank()));
+    parts.into_iter().take(MAX_SUGGESTIONS).find(|part| decide(rules.clone(), right, part).is_ok())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use hubbub_hub::{Batch, Client, Farewell, Hub, Stamp, UNNAMED};
 use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
 use hubbub_shared::command::Command;
 use hubbub_shared::encoding::{Out, Payload};
-use hubbub_shared::limits::MIN_PASSWORD;
+use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_TOKEN_RULES, MIN_PASSWORD};
 use hubbub_shared::names::{client_str, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{
@@ -119,9 +119,12 @@ fn end(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
 }
 
 /// The rules in `can`: several are separated by commas, or in an array.
-fn can(command: &Command<'_>) -> Result<Option<Vec<Rule>>> {
+fn can(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let words = command.words("can")?;
     let texts = words.iter().flat_map(|word| word.split(',')).filter(|text| !text.is_empty());
+    if texts.clone().nth(max).is_some() {
+        return Err(too_many_rules(max));
+    }
     let mut rules: Vec<Rule> = texts.map(str::parse).collect::<Result<_>>()?;
     if rules.is_empty() && command.value("can").is_some() {
         // A script may have meant a variable that is not set.
@@ -129,6 +132,20 @@ fn can(command: &Command<'_>) -> Result<Option<Vec<Rule>>> {
     }
     sort(&mut rules);
     Ok((!rules.is_empty()).then_some(rules))
+}
+
+fn too_many_rules(max: usize) -> Refusal {
+    Refusal::new(Code::TooMany, format!("at most {max} rules are allowed; combine some with * or >"))
+}
+
+/// Checks that `who` stays within [`MAX_ACCOUNT_RULES`] when the rules with these record keys are set.
+fn check_rule_count<'a>(server: &Server, who: &str, keys: impl Iterator<Item = &'a String>) -> Result<()> {
+    let known = server.access.records();
+    let added = keys.filter(|key| known.get(key).is_none()).count();
+    if added > 0 && known.all(&records::rule(who, "")).count() + added > MAX_ACCOUNT_RULES {
+        return Err(too_many_rules(MAX_ACCOUNT_RULES));
+    }
+    Ok(())
 }
 
 fn check_password(password: &str) -> Result<()> {
@@ -189,11 +206,12 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         let message = "the first account must be an admin: add role=admin";
         return Err(Refusal::new(Code::NotAllowed, message));
     }
-    let rules = can(command)?.unwrap_or_default();
+    let rules = can(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
     let rules: Vec<_> = rules
         .into_iter()
         .map(|rule| (records::rule(&name, &rule.subject.to_string()), Some(Entry::Rule(rule.access))))
         .collect();
+    check_rule_count(server, &name, rules.iter().map(|(key, _)| key))?;
     let said = format!("{} {name}", if action == Some("add") { "added" } else { "changed" });
     let entries = move |asker: &Asker<'_>, password| {
         asker.server.access.may_operate(asker.caller.login.as_deref(), "changing accounts")?;
@@ -321,7 +339,13 @@ pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
     let expires_ms = end(command, "expires", call.batch.now.unix_ms)?;
     let (token, expires_ms) = (new_token()?, expires_ms.into_iter().chain(end_of_own).min());
     let (id, hash) = crate::access::name_token(&token);
-    let entry = Entry::Token { account: account.clone(), hash, label, expires_ms, can: can(command)? };
+    let entry = Entry::Token {
+        account: account.clone(),
+        hash,
+        label,
+        expires_ms,
+        can: can(command, MAX_TOKEN_RULES)?,
+    };
     let reply = Reply::Token(TokenReply { token, id: id.clone(), account });
     decide(call.asker(), vec![(records::token(&id), Some(entry))], reply)
 }
@@ -346,6 +370,7 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         return Err(Refusal::new(Code::BadChannel, "channels that start with $ have rules of their own"));
     }
     let key = records::rule(&who, &subject.to_string());
+    check_rule_count(server, &who, access.map(|_| &key).into_iter())?;
     let mut said = match access {
         Some(access) => format!("{who} has {access} on {subject}"),
         None => format!("{who} has no rule of its own for {subject}"),

@@ -173,11 +173,16 @@ fn patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     if words.is_empty() {
         return Err(command.missing("channel"));
     }
-    if words.len() > max {
-        let message = format!("one command may name at most {max} channels");
-        return Err(Refusal::new(Code::TooMany, message));
-    }
+    check_channel_count(words.len(), max)?;
     words.iter().map(|word| Pattern::parse(word)).collect()
+}
+
+/// Refuses a list of more than `max` channels with `too-many`. Call it before authorizing each of them.
+pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
+    if count > max {
+        return Err(Refusal::new(Code::TooMany, format!("one command may name at most {max} channels")));
+    }
+    Ok(())
 }
 
 impl super::Server {

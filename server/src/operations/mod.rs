@@ -21,6 +21,7 @@ mod services;
 mod slow;
 mod transfer;
 
+pub use channels::check_channel_count;
 pub use context::{done, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
 pub use durable::Ack;
 pub use foreign::Run;
@@ -119,6 +120,7 @@ fn check_rights(call: &Call<'_>) -> Result<()> {
             Kind::Words | Kind::JsonOnly => command.words(arg.name)?,
             _ => command.text(arg.name)?.into_iter().collect(),
         };
+        check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
         for word in words {
             // People may be named with their server.
             let name =
