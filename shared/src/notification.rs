@@ -16,6 +16,12 @@ pub const DEFAULT_PRIORITY: u8 = 3;
 /// The most buttons that a notification has.
 pub const MAX_ACTIONS: usize = 3;
 
+/// Tags that are read of a message: as many as fit into the 512 bytes that ntfy allows.
+const MAX_TAGS: usize = 256;
+
+/// Bytes of an `actions` header; a longer one is ignored. As long as the JSON body of an HTTP publish.
+const MAX_ACTIONS_BYTES: usize = 64 << 10;
+
 /// The standard headers of one message.
 #[derive(Debug, Clone, Default)]
 pub struct Notification<'a> {
@@ -143,7 +149,7 @@ impl<'a> Notification<'a> {
             "tags" => self.tags = tags(&value),
             "click" => self.click = Some(value).filter(|url| is_url(url)),
             "icon" => self.icon = Some(value).filter(|url| is_url(url)),
-            "actions" => self.actions = actions(&value),
+            "actions" if value.len() <= MAX_ACTIONS_BYTES => self.actions = actions(&value),
             "content-type" => self.is_markdown = is_markdown(&value),
             "attachment" => self.attachment = serde_json::from_str(&value).ok(),
             "sequence" => self.sequence = some(value),
@@ -165,7 +171,7 @@ pub fn priority(text: &str) -> Option<u8> {
 }
 
 fn tags(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
+    text.split(',').take(MAX_TAGS).map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
 }
 
 /// Whether a text is a whole URL: it starts with a scheme, such as `https:`, and has no spaces or control characters.

@@ -74,6 +74,11 @@ pub enum Received {
 }
 
 impl Decoder {
+    /// Bytes held for a fragmented message that is not complete.
+    pub fn buffered(&self) -> usize {
+        self.fragments.as_ref().map_or(0, Vec::capacity)
+    }
+
     /// Reads one frame. Returns it and its length, or `None` if it is not complete. A frame that no client may send closes
     /// the connection.
     pub fn next(&mut self, bytes: &[u8], max: usize) -> Option<(Received, usize)> {

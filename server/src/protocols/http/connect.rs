@@ -159,7 +159,7 @@ impl Protocol for Connect {
             }
         }
         self.waiting.shrink_to((4 << 10).max(2 * self.waiting.len()));
-        if !self.has_commands && !memory::may_hold(self.waiting.len()) {
+        if !self.has_commands && !memory::may_hold(self.waiting.len() + self.decoder.buffered()) {
             self.server.hub.close(&self.client, Farewell::Sent(memory::refusal()), batch);
         }
         used

@@ -30,7 +30,7 @@ use hubbub_hub::{Batch, Client, Farewell, UNNAMED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::notification::Attachment;
 use problem::Problem;
-use request::Request;
+use request::{ChunkCursor, Request, MAX_HEAD};
 use response::{push_last_problem, push_problem, Response};
 use std::io;
 use std::sync::Arc;
@@ -72,6 +72,7 @@ pub struct Http {
     is_encouraged: bool,
     /// Whether the current request has a long body.
     is_long: bool,
+    chunks: ChunkCursor,
     is_over: bool,
     /// Whether the last request came with a name.
     is_named: bool,
@@ -97,6 +98,7 @@ impl Http {
             last_sign: Instant::now(),
             is_encouraged: false,
             is_long: false,
+            chunks: ChunkCursor::default(),
             is_over: false,
             is_named: false,
         }
@@ -114,6 +116,7 @@ impl Http {
             return Ok(blank);
         }
         let Some(request) = Request::read(bytes)? else { return Ok(0) };
+        self.last_sign = batch.now.instant;
         let site = self.site.clone();
         if let Some(ip) = origin::behind_proxy(&site.web, &request, self.client.addr.ip()) {
             self.client.set_ip(ip);
@@ -128,23 +131,31 @@ impl Http {
             origin::check(&site.web, &request, access.may_something(None, None))?;
         }
         let limits = site.server.limits_of(&self.caller);
-        let takes_files = site.files.is_some() && request.method != "GET" && request.path.len() == 1;
+        let takes_files = site.files.is_some() && ntfy::publication::may_be_file(&request);
         // Strangers have other limits.
         let is_trusted = std::ptr::eq(limits, &site.server.hub.limits);
         let max = if takes_files && is_trusted { limits.max_frame.max(MAX_FILE) } else { limits.max_frame };
-        let body = request.body(bytes, max)?;
+        let authorized = self.authorize_head(&request);
+        let body = match &authorized {
+            Ok(()) => request.body(bytes, max, &mut self.chunks)?,
+            // A short body is skipped, so that the connection stays usable.
+            Err(problem) => {
+                request.body(bytes, max.min(MAX_HEAD), &mut self.chunks).map_err(|_| problem.clone())?
+            }
+        };
         self.is_long = body.is_none() && bytes.len() >= LONG_UNIT;
         let Some((body, length)) = body else {
             let waits =
                 request.header("expect").is_some_and(|text| text.eq_ignore_ascii_case("100-continue"));
             if waits && !std::mem::replace(&mut self.is_encouraged, true) {
+                authorized?;
                 batch.write(&self.client, 0, |out| out.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n"));
             }
             return Ok(0);
         };
         self.is_encouraged = false;
         site.server.hub.count(batch);
-        let answered = self.answer(&request, body, &site, batch);
+        let answered = authorized.and_then(|()| self.answer(&request, body, &site, batch));
         if self.upload.is_some() && answered.is_ok() {
             return Ok(0);
         }
@@ -233,7 +244,10 @@ impl Http {
 impl Protocol for Http {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
         let (unread, mut used) = (input.unread(), 0);
-        self.last_sign = batch.now.instant;
+        // An incomplete head does not extend the idle timeout.
+        if unread.is_empty() {
+            self.last_sign = batch.now.instant;
+        }
         let server = self.site.server.clone();
         self.ongoing.go_on(&mut self.caller, &server, batch);
         while !self.is_over

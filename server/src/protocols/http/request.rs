@@ -2,6 +2,7 @@
 
 use super::problem::Problem;
 use base64::prelude::{Engine, BASE64_STANDARD};
+use hubbub_shared::encoding::json::Strings;
 use hubbub_shared::encoding::lossy;
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -9,6 +10,10 @@ use std::borrow::Cow;
 /// The longest head: the request line and the headers. Browsers and proxies send less than half of it.
 pub const MAX_HEAD: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
+/// Parameters of a query. Each lookup reads all of them.
+const MAX_PARAMETERS: usize = 64;
+/// Bytes of memory for the tree of a parsed JSON body: about 2,000 alerts of Alertmanager.
+const MAX_JSON_TREE: usize = 8 << 20;
 
 /// A request whose head has arrived.
 #[derive(Debug)]
@@ -38,8 +43,15 @@ pub enum Length {
 
 /// A body, and where it ends.
 type Body<'a> = (Cow<'a, [u8]>, usize);
-/// The same in chunks.
-type Chunks<'a> = (Vec<&'a [u8]>, usize);
+
+/// How far an incomplete chunked body has been validated, so that each read parses only the new chunks.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct ChunkCursor {
+    /// The offset of the next chunk in the body.
+    at: usize,
+    /// Payload bytes before it.
+    length: usize,
+}
 
 impl<'a> Request<'a> {
     /// Reads the head of a request. `None` if it is not complete.
@@ -61,6 +73,9 @@ impl<'a> Request<'a> {
             _ => target,
         };
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        if query.split('&').nth(MAX_PARAMETERS).is_some() {
+            return Err(Problem::new(40000, format!("a query may have at most {MAX_PARAMETERS} parameters")));
+        }
         let decode = |part: &'a str| percent_encoding::percent_decode_str(part).decode_utf8_lossy();
         let path = path.split('/').filter(|part| !part.is_empty()).map(decode).collect();
         let mut request =
@@ -157,7 +172,12 @@ impl<'a> Request<'a> {
     }
 
     /// The body, and how many bytes of the request it ends after. `None` if it is not complete.
-    pub fn body<'b>(&self, bytes: &'b [u8], max: usize) -> Result<Option<Body<'b>>, Problem> {
+    pub fn body<'b>(
+        &self,
+        bytes: &'b [u8],
+        max: usize,
+        cursor: &mut ChunkCursor,
+    ) -> Result<Option<Body<'b>>, Problem> {
         let body = &bytes[self.head..];
         let too_long = || Problem::new(41301, format!("a body may have at most {max} bytes"));
         match self.length {
@@ -166,21 +186,28 @@ impl<'a> Request<'a> {
                 Ok(body.get(..length).map(|body| (Cow::Borrowed(body), self.head + length)))
             }
             Length::Chunked => {
-                let Some((chunks, end)) = chunks(body, max).map_err(|why| why.unwrap_or_else(too_long))?
-                else {
-                    return Ok(None);
-                };
-                Ok(Some((Cow::Owned(chunks.concat()), self.head + end)))
+                let problem = |why: Option<Problem>| why.unwrap_or_else(too_long);
+                let Some(end) = chunks(body, max, cursor, |_| {}).map_err(problem)? else { return Ok(None) };
+                let mut whole = Vec::with_capacity(std::mem::take(cursor).length);
+                chunks(body, max, &mut ChunkCursor::default(), |chunk| whole.extend_from_slice(chunk))
+                    .map_err(problem)?;
+                Ok(Some((Cow::Owned(whole), self.head + end)))
             }
         }
     }
 }
 
-/// The chunks of a complete body, and where it ends. The error is `None` if they are too long.
-fn chunks(body: &[u8], max: usize) -> Result<Option<Chunks<'_>>, Option<Problem>> {
-    let (mut at, mut length, mut chunks) = (0, 0, Vec::new());
+/// Visits the chunks after `cursor`, and returns the end of the body if it is complete. The error is `None` if the
+/// chunks are too long.
+fn chunks(
+    body: &[u8],
+    max: usize,
+    cursor: &mut ChunkCursor,
+    mut visit: impl FnMut(&[u8]),
+) -> Result<Option<usize>, Option<Problem>> {
     let wrong = || Some(Problem::new(40000, "the chunks of the body are malformed"));
     loop {
+        let ChunkCursor { at, mut length } = *cursor;
         // Nobody sends extensions, and proxies read them in different ways.
         let line = body[at..].split(|byte| *byte == b'\r').next().unwrap_or_default();
         if !line.iter().all(u8::is_ascii_hexdigit) || line.is_empty() && body.len() > at {
@@ -199,7 +226,7 @@ fn chunks(body: &[u8], max: usize) -> Result<Option<Chunks<'_>>, Option<Problem>
             // Headers may follow. Nobody needs them.
             let mut trailers = [httparse::EMPTY_HEADER; MAX_HEADERS];
             return match httparse::parse_headers(&body[start..], &mut trailers) {
-                Ok(httparse::Status::Complete((end, _))) => Ok(Some((chunks, start + end))),
+                Ok(httparse::Status::Complete((end, _))) => Ok(Some(start + end)),
                 Ok(httparse::Status::Partial) if body.len() - start <= MAX_HEAD => Ok(None),
                 _ => Err(wrong()),
             };
@@ -210,12 +237,28 @@ fn chunks(body: &[u8], max: usize) -> Result<Option<Chunks<'_>>, Option<Problem>
         }
         let end = start + size as usize;
         match body.get(end..end + 2) {
-            Some(b"\r\n") => chunks.push(&body[start..end]),
+            Some(b"\r\n") => visit(&body[start..end]),
             Some(_) => return Err(wrong()),
             None => return Ok(None),
         }
-        at = end + 2;
+        *cursor = ChunkCursor { at: end + 2, length };
     }
+}
+
+/// Refuses a body whose [`serde_json::Value`] would take too much memory: up to 90 times its length.
+pub fn check_json_size(body: &[u8]) -> Result<(), Problem> {
+    let mut strings = Strings::default();
+    let cost = |byte: &u8| match byte {
+        _ if strings.take(*byte) => 0,
+        // A B-tree node.
+        b'{' => 640,
+        b'[' | b',' => 128,
+        _ => 0,
+    };
+    if body.iter().map(cost).sum::<usize>() > MAX_JSON_TREE {
+        return Err(Problem::new(41303, "the JSON body has too many values; send fewer at a time"));
+    }
+    Ok(())
 }
 
 /// Whether a text means yes.
@@ -252,7 +295,7 @@ fn header_text(value: &[u8]) -> Cow<'_, str> {
 fn encoded_word(text: &str) -> Option<(String, usize)> {
     let mut parts = text[2..].splitn(3, '?');
     let (charset, coding, rest) = (parts.next()?, parts.next()?, parts.next()?);
-    let encoded = &rest[..rest.find("?=")?];
+    let (encoded, _) = rest.split_once('?').filter(|(_, after)| after.starts_with('='))?;
     let bytes = match coding {
         "b" | "B" => BASE64_STANDARD.decode(encoded).ok()?,
         "q" | "Q" => {
@@ -319,16 +362,16 @@ mod tests {
             let text = format!("{head}{chunks}0\r\n\r\n");
             let request = read(&text);
             let whole = format!("{text}GET");
-            let (body, end) = request.body(whole.as_bytes(), 1000).expect("well-formed").expect("complete");
+            let (body, end) = request.body(whole.as_bytes(), 1000, &mut ChunkCursor::default()).expect("well-formed").expect("complete");
             prop_assert_eq!((String::from_utf8_lossy(&body), end), (parts.concat().into(), text.len()));
             let cut = head.len() + cut.index(text.len() - head.len());
-            prop_assert!(request.body(&text.as_bytes()[..cut], 1000).expect("well-formed so far").is_none());
+            prop_assert!(request.body(&text.as_bytes()[..cut], 1000, &mut ChunkCursor::default()).expect("well-formed so far").is_none());
         }
 
         #[test]
         fn no_bytes_confuse_the_reader(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(Some(request)) = Request::read(&bytes) {
-                let _ = request.body(&bytes, 100);
+                let _ = request.body(&bytes, 100, &mut ChunkCursor::default());
             }
             let _ = header_text(&bytes);
         }

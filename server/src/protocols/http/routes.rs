@@ -18,6 +18,7 @@ use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::channel_str;
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::reply::Reply;
 use hubbub_shared::Op;
@@ -26,6 +27,29 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 impl Http {
+    /// Checks the channels in a request's path, before its body is buffered or parsed.
+    pub(super) fn authorize_head(&self, request: &Request<'_>) -> Answered {
+        let server = &self.site.server;
+        let part = |at: usize| request.path.get(at).map(|part| &**part);
+        match (request.method, part(0), part(1)) {
+            // Commands and the Matrix gateway name their channel in the body.
+            (_, Some("v1"), _) => {}
+            (_, Some("_matrix"), _) if request.path.len() == 4 => {}
+            ("PUT" | "POST" | "DELETE", Some(topic), _)
+            | ("GET", Some(topic), Some("publish" | "send" | "trigger")) => {
+                self.caller.may(Right::Write, Kind::Channel, channel_str(topic)?, &server.access)?;
+            }
+            (_, Some(topics), _) => {
+                operations::check_channel_count(
+                    topics.split(',').count(),
+                    server.hub.limits.max_subscriptions,
+                )?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Answers a request.
     pub(super) fn answer<'a>(
         &mut self,

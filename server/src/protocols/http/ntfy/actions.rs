@@ -43,14 +43,14 @@ fn from_json(text: &str) -> Result<Vec<Action>, String> {
 /// The parts of the actions. `;` separates actions, `,` separates parts, and quotes hold them together.
 fn split(text: &str) -> Result<Vec<Vec<String>>, String> {
     let (mut actions, mut parts, mut part) = (Vec::new(), Vec::new(), String::new());
-    let mut quote = None;
+    let (mut quote, mut is_blank) = (None, true);
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         match (quote, letter) {
             // As in ntfy, only the enclosing quote can be escaped. Any other backslash is literal.
             (Some(end), '\\') if letters.as_str().starts_with(end) => part.extend(letters.next()),
             (Some(end), _) if letter == end => quote = None,
-            (None, '"' | '\'') if part.trim().is_empty() || part.ends_with('=') => quote = Some(letter),
+            (None, '"' | '\'') if is_blank || part.ends_with('=') => quote = Some(letter),
             (None, ',' | ';') => {
                 parts.push(std::mem::take(&mut part).trim().to_owned());
                 if letter == ';' {
@@ -59,6 +59,7 @@ fn split(text: &str) -> Result<Vec<Vec<String>>, String> {
             }
             _ => part.push(letter),
         }
+        is_blank = part.is_empty() || is_blank && part.ends_with(char::is_whitespace);
     }
     if quote.is_some() {
         return Err("a quote in the actions has no end".to_owned());

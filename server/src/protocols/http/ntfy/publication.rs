@@ -2,7 +2,7 @@
 //! headers, its query, or a JSON body. Pure.
 
 use super::super::problem::Problem;
-use super::super::request::{is_yes, Request};
+use super::super::request::{check_json_size, is_yes, Request};
 use super::{actions, message, template};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_shared::encoding::lossy;
@@ -15,7 +15,8 @@ use std::borrow::Cow;
 pub const MAX_TEXT: usize = 32 << 10;
 /// The longest JSON body.
 const MAX_JSON: usize = 64 << 10;
-const MAX_TITLE: usize = 1024;
+/// Bytes of a title.
+pub const MAX_TITLE: usize = 1024;
 const MAX_TAGS: usize = 512;
 
 /// A message that is to be published.
@@ -76,6 +77,12 @@ struct Fields<'r, 'a> {
 }
 
 impl<'a> Fields<'_, 'a> {
+    /// Whether the body is a UnifiedPush message, which is published verbatim.
+    fn is_push(&self) -> bool {
+        self.get("unifiedpush").is_some_and(|text| is_yes(&text))
+            || self.request.header("content-encoding") == Some("aes128gcm")
+    }
+
     fn get(&self, field: &str) -> Option<Cow<'a, str>> {
         match self.json.get(field) {
             None | Some(Value::Null) => {}
@@ -94,6 +101,14 @@ impl<'a> Fields<'_, 'a> {
             _ => self.request.parameter(names(field)),
         }
     }
+}
+
+/// Whether a long body of this request would be stored as a file.
+pub fn may_be_file(request: &Request<'_>) -> bool {
+    let fields = Fields { request, json: Map::new() };
+    matches!((request.method, &request.path[..]), ("PUT" | "POST", [topic]) if topic != "v1")
+        && !fields.is_push()
+        && fields.get("template").is_none()
 }
 
 /// Reads a message for a channel from a request.
@@ -191,9 +206,7 @@ fn build<'a>(
     publication.at = get("delay").map(Cow::into_owned);
 
     let message = get("message").map(Cow::into_owned);
-    let is_push = get("unifiedpush").is_some_and(|text| is_yes(&text))
-        || fields.request.header("content-encoding") == Some("aes128gcm");
-    if is_push {
+    if fields.is_push() {
         publication.text = match into_text(body) {
             Ok(text) => text,
             Err(bytes) => {
@@ -258,6 +271,7 @@ fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
 /// another server.
 pub fn from_matrix<'a>(body: &'a [u8], hub: &str) -> Result<Result<Publication<'a>, String>, Problem> {
     let wrong = || Problem::new(40019, "the body is not a notification of Matrix");
+    check_json_size(body)?;
     let json: Value = serde_json::from_slice(body).map_err(|_| wrong())?;
     let key = json["notification"]["devices"][0]["pushkey"].as_str().ok_or_else(wrong)?;
     let Some(path) = key.strip_prefix(hub).and_then(|rest| rest.strip_prefix('/')) else {

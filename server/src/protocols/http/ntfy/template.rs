@@ -2,8 +2,11 @@
 //! with a template such as `{{.alert.name}} is {{.status}}`.
 
 use super::super::problem::Problem;
+use super::super::request::check_json_size;
+use super::publication::MAX_TITLE;
 use hubbub_shared::encoding::lossy;
 use serde_json::Value;
+use std::io::{Cursor, Write};
 
 /// The longest message. A guess: what a phone shows.
 const MAX_MESSAGE: usize = 2000;
@@ -22,6 +25,7 @@ pub struct Filled {
 /// Fills a template. `name` is the value of the parameter: a known program, or `yes` if the title and the text are templates
 /// themselves.
 pub fn fill(name: &str, title: Option<&str>, text: Option<&str>, body: &[u8]) -> Result<Filled, Problem> {
+    check_json_size(body)?;
     let json: Value = serde_json::from_str(&lossy::decode(body))
         .map_err(|error| Problem::new(40042, format!("a template needs a JSON body: {error}")))?;
     let mut filled = match name {
@@ -41,12 +45,17 @@ pub fn fill(name: &str, title: Option<&str>, text: Option<&str>, body: &[u8]) ->
     };
     let cut = filled.text.char_indices().nth(MAX_MESSAGE).map_or(filled.text.len(), |(at, _)| at);
     filled.text.truncate(cut);
+    if let Some(title) = &mut filled.title {
+        title.truncate(title.floor_char_boundary(MAX_TITLE));
+    }
     Ok(filled)
 }
 
 /// Replaces each `{{.a.b}}` by that value. Other things that Go's templates can do are refused.
 fn insert(template: &str, json: &Value) -> Result<String, Problem> {
-    let (mut out, mut rest) = (String::new(), template);
+    // Room for the longest message in UTF-8. Writes beyond it fail at once, which truncates the output.
+    let mut buffer = [0; 4 * MAX_MESSAGE];
+    let (mut out, mut rest) = (Cursor::new(&mut buffer[..]), template);
     while let Some(start) = rest.find("{{") {
         let wrong = || Problem::new(40043, "a template has only values, such as {{.alert.name}}");
         let (inner, after) = rest[start + 2..].split_once("}}").ok_or_else(wrong)?;
@@ -55,11 +64,17 @@ fn insert(template: &str, json: &Value) -> Result<String, Problem> {
             return Err(wrong());
         }
         let value = path.split('.').filter(|key| !key.is_empty()).fold(json, step);
-        out += &rest[..start];
-        out += &text(value);
+        let _ = out.write_all(&rest.as_bytes()[..start]);
+        match value {
+            Value::Null => {}
+            Value::String(text) => drop(out.write_all(text.as_bytes())),
+            other => drop(serde_json::to_writer(&mut out, other)),
+        }
         rest = after;
     }
-    Ok(out + rest)
+    let _ = out.write_all(rest.as_bytes());
+    let length = out.position() as usize;
+    Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
 /// A member of an object, or by its number one of an array.
