@@ -17,6 +17,9 @@ const MAX_FILTERS: usize = 500;
 /// The filters in use, each with the number of streams that use it.
 static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::new());
 
+/// Tags or priorities of one filter. Each is compared with every message.
+const MAX_VALUES: usize = 16;
+
 /// What a message must have. What is `None` or empty does not matter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Filter {
@@ -56,6 +59,10 @@ impl Filtered {
             priorities: list(request.priority()).iter().map(priority).collect::<Result<_, _>>()?,
             tags: list(text("tags").map(Cow::Owned)),
         };
+        if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
+            let message = format!("a filter may have at most {MAX_VALUES} tags and as many priorities");
+            return Err(Problem::new(40000, message));
+        }
         let is_empty = filter.id.is_none()
             && filter.message.is_none()
             && filter.title.is_none()
