@@ -8,3 +8,5 @@ mod lists;
 mod replay;
 mod retention;
 mod text;
+mod bounds;
+mod extremes;

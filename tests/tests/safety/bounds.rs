@@ -1,0 +1,173 @@
+//! Requests are authorized first, and the work and the messages that they cause are bounded.
+
+use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_TOKEN_RULES};
+use hubbub_tests::brokers::{packet, text, Connect, Nats};
+use hubbub_tests::{http, wait, Encoding, Hub};
+use serde_json::json;
+use std::time::Duration;
+
+#[test]
+fn a_forbidden_publish_is_refused_before_its_body() {
+    let hub = Hub::start();
+    hub.operator().ask("deny everyone ops").ok();
+    for start in ["PUT /ops", "POST /ops/sequence", "GET /ops/publish"] {
+        for headers in ["Content-Length: 900000", "Content-Length: 9\r\nExpect: 100-continue"] {
+            let mut socket = hub.socket();
+            socket.send(format!("{start} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
+            assert_eq!(http::read(&mut socket).status, 403, "{start} {headers}");
+        }
+    }
+
+    let mut socket = hub.socket();
+    assert_eq!(http::ask_on(&mut socket, "POST /ops?tpl=1", &[], "not JSON").status, 403);
+    http::ask_on(&mut socket, "POST /other", &[], "the connection stays open").ok();
+}
+
+#[test]
+fn templates_and_json_bodies_take_bounded_memory() {
+    let hub = Hub::start();
+    let before = hub.process().peak_rss();
+    let template = "{{.}}".repeat(200);
+    for body in [json!("é".repeat(400_000)), json!(["é".repeat(400_000)])] {
+        let sent =
+            hub.http(&format!("POST /ops?tpl=1&m={template}&t={template}"), &[], body.to_string()).ok();
+        assert_eq!(sent["message"].as_str().unwrap().chars().count(), 2000);
+        assert_eq!(sent["title"].as_str().unwrap().len(), 1024);
+    }
+    let objects = format!("[{}0]", r#"{"":0},"#.repeat(140_000));
+    for start in ["POST /ops?tpl=github", "POST /_matrix/push/v1/notify"] {
+        assert_eq!(hub.http(start, &[], &objects).code(), 41303);
+    }
+    assert!(hub.process().peak_rss() < before + (48 << 20));
+}
+
+#[test]
+fn only_a_file_may_exceed_the_frame_limit() {
+    let hub = Hub::with(["--max-frame", "64KiB"]);
+    let body = json!("x".repeat(70_000)).to_string();
+    for header in ["Up: 1", "Content-Encoding: aes128gcm", "Template: 1"] {
+        assert_eq!(hub.http("POST /ops", &[header], &body).code(), 41301, "{header}");
+    }
+    assert!(hub.http("POST /ops", &[], &body).ok()["attachment"].is_object());
+}
+
+#[test]
+fn a_message_that_expands_beyond_the_queue_is_refused_on_every_path() {
+    let hub = Hub::with(["--max-queue", "128KiB", "--nats", "127.0.0.1:0"]);
+    let mut bob = hub.named(Encoding::Text, "bob");
+    bob.ask("subscribe ops").ok();
+    bob.ask("serve job").ok();
+    let data = "\x7f".repeat(40_000);
+
+    let mut sender = hub.operator();
+    let old = json!({"channel": "ops", "from": "a", "seq": 1, "origin": "a", "at": "2020-01-01T00:00:00.000Z", "data": data});
+    for command in [
+        json!({"op": "publish", "channel": "ops", "data": data}),
+        json!({"op": "publish", "channel": "ops", "data": 1, "headers": {"title": data}}),
+        json!({"op": "schedule", "channel": "ops", "at": "1s", "data": data}),
+        json!({"op": "msg", "to": "bob", "data": data}),
+        json!({"op": "request", "service": "job", "data": data}),
+        json!({"op": "respond", "request_id": "1", "error": data}),
+        json!({"op": "import", "messages": [old]}),
+    ] {
+        assert_eq!(sender.ask_object(command).code(), "too-large");
+    }
+    assert_eq!(hub.http("POST /ops?up=1", &[], &data).status, 413);
+    assert_eq!(hub.http("POST /ops?up=1", &[], vec![255; 60_000]).status, 413);
+    // "Quota exceeded": "packet too large" is not a reason code of PUBACK.
+    assert_eq!(Connect::default().to(&hub).publish("ops", &data, true), 0x97);
+    bob.nothing_more();
+
+    // The messages around it are delivered.
+    assert!(Nats::to(&hub, "")
+        .say(&format!("PUB ops 1|a|PUB ops 40000|{data}|PUB ops 1|b"))
+        .starts_with("-ERR"));
+    let mut socket = hub.socket();
+    socket.send(format!("pub ops c\npub ops {data}\npub ops d\n"));
+    for payload in [": a", ": b", ": c", ": d"] {
+        assert!(bob.line().ends_with(payload));
+    }
+}
+
+#[test]
+fn topic_aliases_do_not_multiply_one_read_beyond_the_queue() {
+    let hub = Hub::with(["--max-queue", "2MiB"]);
+    let channel = "c".repeat(200);
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.ask(&format!("subscribe {channel}")).ok();
+    let publish = |topic: &str| packet(0x30, &[&text(topic), &[3, 0x23, 0, 1]]);
+    let mut publisher = Connect::default().to(&hub);
+    publisher.socket.send(publish(&channel));
+    subscriber.event();
+
+    publisher.socket.send(publish("").repeat(6_000));
+    for _ in 0..6_000 {
+        assert!(subscriber.socket().must_line().contains(&channel));
+    }
+}
+
+#[test]
+fn rules_are_limited_per_token_and_per_account() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    let rules = |count: usize| (0..count).map(|n| format!("read=a.{n}")).collect::<Vec<_>>().join(",");
+    operator.ask(&format!("account add ann role=admin can={}", rules(MAX_ACCOUNT_RULES))).ok();
+    assert_eq!(operator.ask("allow ann b read").code(), "too-many");
+    assert_eq!(operator.ask("account change ann can=read=b").code(), "too-many");
+    operator.ask("deny ann a.0").ok();
+
+    operator.ask(&format!("token create ann can={}", rules(MAX_TOKEN_RULES))).ok();
+    assert_eq!(
+        operator.ask(&format!("token create ann can={}", rules(MAX_TOKEN_RULES + 1))).code(),
+        "too-many"
+    );
+}
+
+#[test]
+fn lists_are_counted_before_their_items_are_processed() {
+    let hub = Hub::with(["--max-subscriptions", "2"]);
+    hub.operator().ask("deny everyone c").ok();
+    assert_eq!(hub.client(Encoding::Json).ask("subscribe a b c").code(), "too-many");
+    for start in ["GET /a,b,c/json?poll=1", "GET /a,b,c/auth"] {
+        assert_eq!(hub.http(start, &[], "").status, 429);
+    }
+    assert_eq!(hub.http(&format!("GET /a/json?poll=1&tags={}", "x,".repeat(100)), &[], "").status, 400);
+    assert_eq!(hub.http(&format!("POST /a?{}", "x&".repeat(100)), &[], "").status, 400);
+}
+
+#[test]
+fn parsing_time_is_linear_in_the_request() {
+    let hub = Hub::start();
+    let mut other = hub.client(Encoding::Json);
+    let before = hub.process().cpu_time();
+    let mut socket = hub.socket();
+    socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n");
+    let chunk = format!("40\r\n{}\r\n", "x".repeat(64));
+    socket.send(chunk.repeat(200_000));
+    for _ in 0..3_000 {
+        socket.send(&chunk);
+        // The round trip makes each chunk a read of its own.
+        other.ask("ping").ok();
+    }
+    socket.send("0\r\n\r\n");
+    assert_eq!(http::read(&mut socket).ok()["attachment"]["size"], 203_000 * 64);
+
+    let actions = format!("Actions: view,{}{}", " ".repeat(8_000), "''".repeat(4_000));
+    for _ in 0..200 {
+        assert_eq!(http::ask_on(&mut socket, "POST /ops", &[&actions], "").code(), 40018);
+    }
+    let used = hub.process().cpu_time() - before;
+    assert!(used < Duration::from_secs(5), "{used:?} of CPU time");
+}
+
+#[test]
+fn a_trickled_head_does_not_extend_the_idle_timeout() {
+    let hub = Hub::with(["--idle-timeout", "1s"]);
+    let mut socket = hub.socket();
+    socket.send("GET /ops HTTP/1.1\r\nX: ");
+    let response = wait::until("the connection to be closed", || {
+        let _ = socket.try_send("x");
+        socket.line_within(Duration::from_millis(100))
+    });
+    assert_eq!(response, None);
+}
