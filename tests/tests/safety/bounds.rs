@@ -171,3 +171,29 @@ fn a_trickled_head_does_not_extend_the_idle_timeout() {
     });
     assert_eq!(response, None);
 }
+
+#[test]
+fn long_headers_are_parsed_once_for_all_filters() {
+    let hub = Hub::start();
+    let mut publisher = hub.client(Encoding::Json);
+    let mut publish = |title: &str| {
+        let command = json!({"op": "publish", "channel": "ops", "data": title, "headers": {"title": title, "tags": "a,\n".repeat(200_000)}});
+        let before = hub.process().cpu_time();
+        for _ in 0..10 {
+            publisher.ask_object(command.clone()).ok();
+        }
+        hub.process().cpu_time() - before
+    };
+    let open = |n: usize| {
+        let mut stream = hub.stream(&format!("/ops/raw?title={n}"), &[]);
+        stream.must_line();
+        stream
+    };
+
+    let mut streams = vec![open(0)];
+    let with_one = publish("0");
+    streams.extend((1..48).map(open));
+    let with_many = publish("7");
+    assert_eq!([streams[0].must_line(), streams[7].must_line()], ["0", "7"]);
+    assert!(with_many < 5 * with_one, "CPU time grew from {with_one:?} to {with_many:?}");
+}

@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bounds;
 mod commands;
 mod database;
+mod extremes;
 mod lists;
 mod replay;
 mod retention;
 mod text;
-mod bounds;
-mod extremes;

@@ -6,10 +6,13 @@ use super::super::request::Request;
 use super::message;
 use super::publication::names;
 use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::{self, Notification, DEFAULT_PRIORITY};
 use parking_lot::RwLock;
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// Different filters at a time. Each looks at every message of its channels. A guess at a millisecond.
 const MAX_FILTERS: usize = 500;
@@ -107,13 +110,66 @@ pub fn passes(number: u64, message: &MessageRef<'_>) -> bool {
     }
     let filters = FILTERS.read();
     let Some((filter, _)) = filters.get(&number) else { return false };
-    let about = Notification::read(message.headers);
+    let about = Fields::of(message);
     let is =
         |wanted: &Option<String>, has: Option<&str>| wanted.as_deref().is_none_or(|text| has == Some(text));
-    let priority = about.priority.unwrap_or(DEFAULT_PRIORITY);
+    // An escape has at most six bytes, so a longer payload need not be decoded.
+    let has_text = |wanted: &String| {
+        message.payload.raw().len() <= 6 * wanted.len() + 2 && message::text(message.payload) == *wanted
+    };
     is(&filter.title, about.title.as_deref())
-        && filter.message.as_ref().is_none_or(|wanted| message::text(message.payload) == *wanted)
-        && (filter.priorities.is_empty() || filter.priorities.contains(&priority))
+        && filter.message.as_ref().is_none_or(has_text)
+        && (filter.priorities.is_empty() || filter.priorities.contains(&about.priority))
         && filter.tags.iter().all(|tag| about.tags.contains(tag))
         && filter.id.as_ref().is_none_or(|id| message.id.is_some_and(|own| own.to_string() == *id))
+}
+
+/// The headers that filters compare.
+struct Fields {
+    title: Option<String>,
+    priority: u8,
+    tags: Vec<String>,
+}
+
+/// The parsed headers of recent messages, so that long ones are parsed once instead of once per filter.
+#[derive(Default)]
+struct FieldCache {
+    entries: BTreeMap<MessageId, (String, Rc<Fields>)>,
+    bytes: usize,
+}
+
+impl Fields {
+    fn of(message: &MessageRef<'_>) -> Rc<Fields> {
+        /// Bytes of headers from which they are cached.
+        const LONG: usize = 512;
+        /// Bytes of cached headers after which the cache is cleared: more than one read brings.
+        const CAPACITY: usize = 2 << 20;
+        thread_local!(static CACHE: RefCell<FieldCache> = RefCell::default());
+
+        let parse = || {
+            let Notification { title, priority, tags, .. } = Notification::read(message.headers);
+            Rc::new(Fields {
+                title: title.map(Cow::into_owned),
+                priority: priority.unwrap_or(DEFAULT_PRIORITY),
+                tags,
+            })
+        };
+        let Some((id, headers)) = message.id.zip(message.headers.filter(|headers| headers.len() >= LONG))
+        else {
+            return parse();
+        };
+        CACHE.with_borrow_mut(|cache| {
+            // An imported message may have the id of another.
+            if let Some((_, fields)) = cache.entries.get(&id).filter(|(known, _)| known == headers) {
+                return fields.clone();
+            }
+            if cache.bytes > CAPACITY {
+                *cache = FieldCache::default();
+            }
+            let fields = parse();
+            cache.bytes += headers.len() + size_of_val(&fields.tags[..]);
+            cache.entries.insert(id, (headers.to_owned(), fields.clone()));
+            fields
+        })
+    }
 }
