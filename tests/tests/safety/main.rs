@@ -10,3 +10,4 @@ mod lists;
 mod replay;
 mod retention;
 mod text;
+mod web;

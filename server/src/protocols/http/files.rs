@@ -157,7 +157,7 @@ impl Download {
 
 /// What others have sent may be a page. It must not run as one of the hub's.
 const HEADERS: &str = "Connection: close\r\nCache-Control: private, max-age=604800, immutable\r\n\
-    Content-Security-Policy: default-src 'none'; sandbox\r\nX-Content-Type-Options: nosniff\r\n";
+    Content-Security-Policy: default-src 'none'; sandbox\r\n";
 
 fn media_type(name: &str) -> &'static str {
     let extension = name.rsplit('.').next().unwrap_or_default();

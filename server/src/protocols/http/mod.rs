@@ -130,6 +130,7 @@ impl Http {
         if !is_known && !origin::is_public(&request) {
             origin::check(&site.web, &request, access.may_something(None, None))?;
         }
+        origin::check_get_publish(&request, is_known)?;
         let limits = site.server.limits_of(&self.caller);
         let takes_files = site.files.is_some() && ntfy::publication::may_be_file(&request);
         // Strangers have other limits.

@@ -34,6 +34,43 @@ pub fn check(web: &Web, request: &Request<'_>, is_open: bool) -> Result<(), Prob
     Err(Problem::new(40301, message))
 }
 
+/// Refuses with 403 a publish by `GET` that a link, image, frame or prefetch has caused.
+///
+/// Messages supply such URLs, so this includes the hub's own origin. It also includes requests with an `Authorization`
+/// header, which a browser or proxy may add by itself. A valid `?auth=` alone is exempt: it lends no ambient authority.
+pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Result<(), Problem> {
+    if request.method != "GET" || request.path.len() != 2 || !changes(request) {
+        return Ok(());
+    }
+
+    let has_url_credentials = is_authenticated && request.header("authorization").is_none();
+    if has_url_credentials || !is_caused_by_markup(request) {
+        return Ok(());
+    }
+    Err(Problem::new(
+        40301,
+        "a link or image cannot publish; send a POST request, or add a token with ?auth=",
+    ))
+}
+
+/// Whether a page's markup caused the request, rather than a script, the address bar or a program (W3C Fetch Metadata).
+fn is_caused_by_markup(request: &Request<'_>) -> bool {
+    if request.header("sec-purpose").is_some() {
+        return true;
+    }
+
+    match ["sec-fetch-site", "sec-fetch-mode", "sec-fetch-dest"].map(|name| request.header(name)) {
+        [_, Some("cors" | "same-origin"), None | Some("empty")] => false,
+        [Some("none"), _, None | Some("document")] => false,
+        // Browsers omit Fetch Metadata on plain HTTP, except to loopback.
+        [None, None, None] => {
+            request.header("upgrade-insecure-requests").is_some()
+                || request.header("accept").is_some_and(|types| types.starts_with("image/"))
+        }
+        _ => true,
+    }
+}
+
 /// Whether everybody may have this: it tells and changes nothing.
 pub fn is_public(request: &Request<'_>) -> bool {
     let is_question = matches!(request.method, "GET" | "HEAD") && !request.wants_websocket();

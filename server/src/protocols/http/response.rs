@@ -17,8 +17,9 @@ pub const TEXT: &str = "text/plain; charset=utf-8";
 /// clients, or nothing for all others.
 pub static RESPONSES: Format = Format::replies_only("http", push_reply);
 
-/// Any page may read what it was allowed to ask for: [`super::origin`] refuses the rest.
-const FOR_ALL: &str = "Access-Control-Allow-Origin: *\r\n";
+/// Any page may read what it was allowed to ask for: [`super::origin`] refuses the rest. Bodies contain untrusted
+/// text, which a browser must not interpret as a script or a page.
+const FOR_ALL: &str = "Access-Control-Allow-Origin: *\r\nX-Content-Type-Options: nosniff\r\n";
 
 /// A response.
 #[derive(Debug, Clone, Copy)]
