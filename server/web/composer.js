@@ -24,6 +24,9 @@ const MOST = 8; // choices at a time
 /** Which names complete what a command's usage calls so. */
 const KINDS = [[/CHANNEL|SUBJECT/, "channels"], [/NAME|WHO|ACCOUNT/, "people"], [/SERVICE/, "services"]];
 
+/** Escapes a message for the composer, so that submitting it cannot run a command. */
+export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
+
 export class Composer {
   constructor(app) {
     this.app = app;
@@ -99,7 +102,7 @@ export class Composer {
   /** The word before the cursor, and what it could become. A slash at the start lists the commands by itself. */
   suggest(isAsked = false) {
     const text = this.box.value.slice(0, this.box.selectionStart);
-    const [word] = /\S*$/.exec(text);
+    const word = text.split(/\s/).at(-1);
     const { app } = this;
     let options = [];
     if (/^\/\w*$/.test(text)) {
@@ -176,7 +179,7 @@ export class Composer {
 
   /** What was refused comes back, a command unless something new is there. */
   restore(talk, text) {
-    if (talk.draft && text.startsWith("/")) return;
+    if (talk.draft && /^\/(?!\/)/.test(text)) return;
     talk.draft = [talk.draft, text].filter(Boolean).join("\n");
     if (talk === this.talk) this.write(talk.draft);
   }
@@ -220,7 +223,7 @@ export class Composer {
     this.unfold("at");
     for (const name of ["title", "priority", "tags"]) this.fields[name].value = headers[name] ?? "";
     this.at(Math.max(60_000, new Date(at) - Date.now()));
-    this.write(typeof data === "string" ? data : JSON.stringify(data));
+    this.write(typeof data === "string" ? escapeCommand(data) : JSON.stringify(data));
     this.focus();
     this.app.tell(`Change what is sent at ${moment(at)}`);
   }

@@ -1,5 +1,7 @@
 // Builds elements. What others wrote only ever becomes text here: there is no way to hand over HTML.
 
+import { visible } from "./text.js";
+
 /** An element with listeners (`onclick`) or attributes, and children: text, elements, arrays of these arguments, or nothing. */
 export function el(tag, props, ...children) {
   const element = document.createElement(tag);
@@ -12,10 +14,10 @@ export function el(tag, props, ...children) {
   return element;
 }
 
-/** The same children as a list of nodes. */
+/** The same children as a list of nodes. Control characters in text are escaped. */
 export const nodes = (children) =>
   children.filter((child) => child != null && child !== false)
-    .map((child) => (Array.isArray(child) ? el(...child) : child));
+    .map((child) => (Array.isArray(child) ? el(...child) : typeof child === "string" ? visible(child) : child));
 
 const SVG = "http://www.w3.org/2000/svg";
 

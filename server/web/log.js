@@ -3,17 +3,19 @@
 
 import { $, el, fill, icon } from "./dom.js";
 import { message } from "./message.js";
+import { sanitizePayload } from "./sanitize.js";
 import { layout, place } from "./state.js";
-import { clock, count, duration, line, visible } from "./text.js";
+import { clock, count, duration, line } from "./text.js";
 
 const STEP = 50; // messages that are added where the reader comes near the edge
 const MOST = 250;
 const NEAR = 900; // pixels
 const AT_END = 8;
+const MAX_SCHEDULED = 5; // rows; they follow the newest message and would push it out of view
 
 /** "Offline for 4 minutes: 9 messages fetched, 2 lost" */
 function remark(note) {
-  if (typeof note === "string") return visible(note);
+  if (typeof note === "string") return line(note, 2000);
   const { away, fetched, lost } = note;
   if (!away) return lost === 1 ? "A message is missing here" : `${count(lost, "message")} are missing here`;
   return `Offline for ${duration(away)}: ${count(fetched, "message")} fetched${lost ? `, ${count(lost, "message")} lost` : ""}`;
@@ -109,9 +111,17 @@ export class Log {
     this.newer.textContent = newer ? `${count(newer, "newer message")}` : "To the end";
   }
 
+  /** Renders one row. A message that fails to render becomes a placeholder and does not affect the others. */
   draw(row) {
     if (!row.item) return el("li", { class: `rule ${row.rule}` }, ["span", {}, row.text ?? remark(row.note)]);
-    const element = message(row, this.app);
+    let element;
+    try {
+      element = message(row, this.app);
+    } catch (error) {
+      console.error(error);
+      element = el("li", { class: "msg", tabindex: "-1" }, ["b", { class: "who" }, row.item.from],
+        ["div", { class: "what wrong" }, "This message cannot be displayed"]);
+    }
     element.dataset.id = row.id;
     if (this.app.found) element.onclick = () => this.app.goTo(row.id);
     return element;
@@ -187,7 +197,7 @@ export class Log {
     this.heard.push(item);
     this.speaking ??= setTimeout(() => {
       const few = this.heard.length < 4;
-      const texts = this.heard.map(({ from, headers, data }) => `${from}: ${headers?.title ?? ""} ${line(data).slice(0, 300)}`);
+      const texts = this.heard.slice(0, 3).map(({ from, headers, data }) => `${from}: ${headers.title} ${line(data, 300)}`);
       this.app.tell(few ? texts.join(". ") : `${this.heard.length} new messages`);
       this.heard = [];
       this.speaking = undefined;
@@ -197,9 +207,10 @@ export class Log {
 
 /** Messages that wait for their time, below a rule. */
 export const scheduled = (list, isOwn, change, cancel) => (list.length ? [
-  el("li", { class: "rule" }, ["span", {}, "Later"]),
-  ...list.map((one) => el("li", { class: "msg later", tabindex: "-1" }, ["span", { class: "who" }, one.from], icon("clock", "Scheduled", "mark"),
-    ["div", { class: "what" }, line(one.data), isOwn(one) && ["span", { class: "doing" },
+  el("li", { class: "rule" }, ["span", {}, list.length > MAX_SCHEDULED ? `Later: ${MAX_SCHEDULED} of ${list.length}, /schedules lists more` : "Later"]),
+  ...list.toSorted((a, b) => isOwn(b) - isOwn(a)).slice(0, MAX_SCHEDULED).map((one) => el("li", { class: "msg later", tabindex: "-1" },
+    ["span", { class: "who" }, one.from], icon("clock", "Scheduled", "mark"),
+    ["div", { class: "what" }, line(sanitizePayload(one.data), 200), isOwn(one) && ["span", { class: "doing" },
       ["button", { class: "quiet", onclick: () => change(one) }, "Change"],
       ["button", { class: "quiet", onclick: () => cancel(one) }, "Cancel"]]],
     ["time", { datetime: one.at }, clock(one.at)])),

@@ -3,23 +3,25 @@
 
 import { Admin } from "./admin.js";
 import { explain, parse } from "./commands.js";
-import { Composer } from "./composer.js";
+import { Composer, escapeCommand } from "./composer.js";
 import { Connection } from "./connection.js";
 import { $, morph } from "./dom.js";
 import { Door } from "./door.js";
 import { listen } from "./keys.js";
 import { Log, scheduled } from "./log.js";
+import { sanitizePayload } from "./sanitize.js";
 import { Search } from "./search.js";
 import { Settings } from "./settings.js";
 import { heading, people, surroundings } from "./side.js";
-import { State, keyOf, kind, priority, title } from "./state.js";
+import { State, keyOf, kind, title } from "./state.js";
 import { Switcher } from "./switcher.js";
-import { clock } from "./text.js";
+import { clock, line } from "./text.js";
 import { welcome } from "./welcome.js";
 
 const FIRST = 60; // messages that are fetched when a channel is opened
 const MOST = 10_000; // that the hub gives at once
 const LOOK = 10_000; // milliseconds between looks at who is there
+const MAX_KEY = 256; // characters of a conversation in a URL: more than any valid name has
 const RESERVED = ["v1", "static", "file", "metrics", "openapi.json"]; // paths that are no channels
 
 /** A part of an address as text; nothing if somebody has mangled it. */
@@ -194,6 +196,7 @@ class App {
   }
 
   hear(event, size) {
+    this.refresh();
     if (event.event === "message" || event.event === "direct") {
       const taken = this.state.receive(event, size, Date.now());
       if (taken) this.arrived(taken);
@@ -201,19 +204,18 @@ class App {
       this.state.remark(this.state.talks.get(keyOf(event.channel ?? "")) ?? this.talk, event.message, Date.now());
     } else if (event.event === "request") {
       const { request_id, service, from, data } = event;
-      this.answer("request", { ok: { from, service, data, answer: `/respond ${request_id} …` } });
+      this.answer("request", { ok: { from, service, data: line(sanitizePayload(data), 4000), answer: `/respond ${request_id} …` }, size });
     } else if (event.event === "closing" && event.code === "not-allowed") {
       this.login = {};
       this.complain(event.message);
     }
-    this.refresh();
   }
 
   arrived({ talk, item }) {
     if (item.from === this.state.me.name) return this.isReading(talk) && this.state.markRead(talk);
     if (talk === this.talk) this.log.announce(item);
     if (this.isReading(talk)) return this.state.markRead(talk);
-    const isUrgent = priority(item.headers) > 3 || this.state.names(talk, item);
+    const isUrgent = item.headers.priority > 3 || this.state.names(talk, item);
     if (!talk.muted && isUrgent && item.id > talk.read) this.settings.notify(talk, item);
   }
 
@@ -260,7 +262,7 @@ class App {
   /** Goes where the address says: /ops, /#@bob, /?hub or, on a phone, /?list. */
   route() {
     const { hash, pathname, search } = location;
-    const key = decode(hash.slice(1) || pathname.slice(1));
+    const key = line(decode(hash.slice(1) || pathname.slice(1)), MAX_KEY).toWellFormed();
     const isNew = key && !this.state.talks.has(key);
     const last = this.state.talks.has(this.saved.current) ? this.saved.current : this.state.list()[0]?.key;
     this.page = search === "?hub" ? "hub" : null;
@@ -280,6 +282,7 @@ class App {
     this.search.close();
     if (this.talk) this.talk.mark = "";
     this.talk = talk;
+    talk.isUnopened = false;
     this.kind = kind(key);
     this.complaint = null;
     $("#talk").classList.remove("peek");
@@ -403,7 +406,7 @@ class App {
       if (at) this.look();
     } catch (error) {
       if (item) this.state.unsent(talk, item);
-      this.composer.restore(talk, data);
+      this.composer.restore(talk, escapeCommand(data));
       this.complain(`Not sent: ${error.message}`);
     }
     if (this.isReading(talk)) this.state.markRead(talk);
@@ -415,6 +418,7 @@ class App {
     const [verb, ...words] = text.split(" ");
     const rest = words.join(" ").trim();
     const own = {
+      __proto__: null,
       query: () => this.open(`@${rest.replace(/^@/, "")}`),
       go: () => this.open(rest.replace(/^#(?!@)/, "")),
       mute: () => this.mute(),
@@ -494,7 +498,7 @@ class App {
   /** The same for what is still to come. */
   showLater(schedules) {
     const isOwn = ({ from }) => this.isAdmin || from === this.state.me.name;
-    const look = JSON.stringify(schedules.map((one) => [one, isOwn(one)]));
+    const look = JSON.stringify(schedules.map((one) => [one.id, isOwn(one)]));
     if (this.later.look === look) return;
     const cancel = (one) => this.hub.request("cancel", { schedule_id: one.id }).then(() => this.look(), (error) => this.complain(error.message));
     const change = (one) => cancel(one).then(() => this.composer.change(one));

@@ -49,7 +49,7 @@ export class Search {
     const { app } = this;
     const text = this.field.value.trim();
     const wanted = text.toLowerCase();
-    const words = ({ from, data, headers }) => `${from} ${headers?.title ?? ""} ${headers?.tags ?? ""} ${line(data)}`;
+    const words = ({ from, data, headers }) => `${from} ${headers.title} ${headers.tags} ${line(data)}`;
     const has = (item) => item.from && words(item).toLowerCase().includes(wanted);
     const items = text ? app.talk.items.filter(has) : [];
     app.found = text ? { items, text } : null;

@@ -120,9 +120,10 @@ export class Settings {
   notify(talk, { from, data, headers }) {
     if (!this.saved.notify || Notification.permission !== "granted") return;
     const isPerson = talk.key[0] === "@";
-    const [emoji] = signs(headers?.tags);
-    const heading = emoji + (headers?.title ?? (isPerson ? from : `${from} in ${title(talk.key)}`));
-    const note = new Notification(heading, { body: line(data).slice(0, 300), tag: talk.key, icon: "/static/icon.svg" });
+    const [emoji] = signs(headers.tags);
+    // The sender comes first, so that a title cannot pose as another one.
+    const heading = emoji + [isPerson ? from : `${from} in ${title(talk.key)}`, headers.title].filter(Boolean).join(": ");
+    const note = new Notification(heading, { body: line(data, 300), tag: talk.key, icon: "/static/icon.svg" });
     note.onclick = () => {
       focus();
       this.app.open(talk.key);

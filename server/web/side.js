@@ -17,7 +17,7 @@ function entry(app, talk) {
     ["span", {}, before && ["i", {}, before], last],
     sign && icon(sign[0], sign[1], sign[0]),
     unread > 0 && ["span", { class: "count" }, number(named && !isMuted ? named : unread), ["span", { class: "vh" }, " unread"]],
-    latest && ["small", {}, `${kind(key) === "person" ? "" : `${latest.from}: `}${latest.headers?.title ?? line(latest.data).slice(0, 200)}`]]);
+    latest && ["small", {}, `${kind(key) === "person" ? "" : `${latest.from}: `}${(latest.preview ??= line(latest.headers.title || latest.data, 200))}`]]);
 }
 
 /** The list of conversations. */
@@ -74,7 +74,7 @@ export function surroundings(app) {
   $("#talk h1").textContent = title(talk.key);
   $("#talk h1").title = title(talk.key);
   const silence = isPerson ? "Only the two of you read this" : "Nothing has been said here yet";
-  $("#talk .topic").textContent = talk.topic || (talk.key && talk.isLoaded && !talk.items.length ? silence : "");
+  $("#talk .topic").textContent = line(talk.topic ?? "") || (talk.key && talk.isLoaded && !talk.items.length ? silence : "");
   $(".me b").textContent = me.name;
   const where = $(".me span");
   where.className = hub.online ? "fine" : "lost";

@@ -3,6 +3,7 @@
 // A conversation's key is the channel or pattern, or @ and a person's name. Its items are sorted by id: the hub's ids sort by
 // time, and what exists only here (`~`) stands after the last message known at that time.
 
+import { sanitize } from "./sanitize.js";
 import { date } from "./text.js";
 
 /** Messages kept of one conversation, and their greatest size. */
@@ -10,18 +11,27 @@ export const KEPT = 10_000;
 const SIZE = 32 << 20;
 /** Direct messages that outlive the page: the hub does not keep them. */
 const SAVED = 50;
+/** Characters of all saved direct messages. Browsers allow about five million per origin. */
+const SAVED_SIZE = 1 << 20;
+/** Direct conversations that the reader has never opened. A sender can start one under each new name. */
+export const MAX_UNOPENED = 100;
+/** Characters of one direct conversation. */
+const DIRECT_SIZE = 2 << 20;
 
 export const kind = (key) => (key[0] === "@" ? "person" : /(^|\.)(\*(\.|$)|>$)/.test(key) ? "pattern" : "channel");
 export const title = (key) => key.replace(/^[#@]/, "") || "Channels";
 /** The key of a channel. One that starts with @ gets the # that the hub ignores. */
 export const keyOf = (channel) => (channel[0] === "@" ? `#${channel}` : channel);
 
-const PRIORITIES = { min: 1, low: 2, default: 3, high: 4, max: 5, urgent: 5 };
-/** 1 to 5 */
-export const priority = (headers) => {
-  const word = String(headers?.priority ?? 3).toLowerCase();
-  return PRIORITIES[word] ?? (/^[1-5]$/.test(word) ? Number(word) : 3);
-};
+/** The scope of a sender's sequence ids. Unnamed clients share one, because each HTTP request gets a new name. */
+const sequenceScope = (from) => (from.startsWith("anon-") ? "" : from.toLowerCase());
+
+/** Converts a message from the hub or from storage into an item. `size` is its length on the wire, in characters. */
+function toItem(message, size) {
+  const { id, from, at, channel, seq, origin, delivery } = message;
+  const content = sanitize(message);
+  return { id, from, at, channel, seq, origin, delivery, ...content, size: size ?? JSON.stringify(content).length };
+}
 
 /** How many items there are up to an id. */
 export function place(items, id) {
@@ -76,14 +86,22 @@ export class State {
   receive(event, size, now) {
     const direct = event.event === "direct";
     const key = direct ? `@${this.address(event)}` : keyOf(event.via ?? event.channel);
-    const talk = direct ? this.talk(key) : this.talks.get(key);
+    const talk = direct ? this.directTalk(key) : this.talks.get(key);
     if (!talk) return null;
-    const { from, at, data, headers, channel, seq, origin, delivery } = event;
-    const item = { id: event.id ?? this.local(talk, now), from, at, data, headers, channel, seq, origin, delivery, size };
+    const item = toItem(event, size);
+    item.id ??= this.local(talk, now);
     if (!direct) this.count(talk, item, now);
     if (!direct && item.id > talk.last) talk.last = item.id;
-    if (from === this.me.name) this.replace(talk, item);
+    if (item.from === this.me.name) this.replace(talk, item);
     return this.add(talk, item) ? { talk, item } : null;
+  }
+
+  /** The conversation for an incoming direct message. A new one evicts the oldest unopened one beyond `MAX_UNOPENED`. */
+  directTalk(key) {
+    if (this.talks.has(key)) return this.talks.get(key);
+    const unopened = [...this.talks.values()].filter((talk) => talk.isUnopened);
+    if (unopened.length >= MAX_UNOPENED) this.talks.delete(unopened[0].key);
+    return Object.assign(this.talk(key), { isUnopened: true });
   }
 
   /** How to answer somebody: people on other servers are NAME@SERVER. */
@@ -115,7 +133,7 @@ export class State {
 
   /** Puts a remark of the hub or of this page between the messages: a text, or what is missing. */
   remark(talk, note, now) {
-    this.insert(talk, { id: this.local(talk, now), note });
+    if (note) this.insert(talk, { id: this.local(talk, now), note });
     return note;
   }
 
@@ -134,37 +152,41 @@ export class State {
     talk.away = 0;
   }
 
-  /** Puts an item in its place, unless it is there. */
+  /** Puts an item in its place, unless it is there, and evicts the oldest items beyond the limits. */
   insert(talk, item) {
     const at = place(talk.items, item.id);
     if (talk.items[at - 1]?.id === item.id) return false;
     talk.items.splice(at, 0, item);
     talk.size += item.size ?? 0;
+    const maxSize = kind(talk.key) === "person" ? DIRECT_SIZE : SIZE;
+    while (talk.items.length > KEPT || (talk.size > maxSize && talk.items.length > 1)) this.remove(talk, 0);
     return true;
   }
 
-  /** Makes room for a notification that replaces an earlier one, or takes that away. Returns whether there is something to show. */
-  supersede(talk, { id, channel, headers }) {
-    const name = `${channel} ${headers.sequence}`;
+  remove(talk, index) {
+    talk.size -= talk.items.splice(index, 1)[0].size ?? 0;
+  }
+
+  /** Removes the same sender's earlier notification with this sequence id. Returns whether there is something to show. */
+  supersede(talk, { id, from, channel, headers }) {
+    const name = `${channel} ${sequenceScope(from)} ${headers.sequence}`;
     const last = talk.sequences.get(name) ?? "";
     if (last >= id) return false;
     if (talk.sequences.size > KEPT) talk.sequences.clear();
     talk.sequences.set(name, id);
     const at = place(talk.items, last) - 1;
     if (talk.items[at]?.id === last) {
-      talk.items.splice(at, 1);
-      if (last > talk.read) talk.unread--;
+      this.remove(talk, at);
+      if (last > talk.read && from !== this.me.name && talk.unread > 0) talk.unread--;
     }
-    return !headers.event;
+    return !headers.isRemoval;
   }
 
   add(talk, item) {
-    if (item.headers?.sequence && !this.supersede(talk, item)) return false;
+    if (item.headers.sequence && !this.supersede(talk, item)) return false;
     if (!this.insert(talk, item)) return false;
+    if (this.programs.size > KEPT) this.programs.clear();
     if (item.data !== null && typeof item.data === "object") this.programs.add(item.from);
-    let drop = 0;
-    while (talk.items.length - drop > KEPT || talk.size > SIZE) talk.size -= talk.items[drop++].size ?? 0;
-    if (drop) talk.items.splice(0, drop);
     if (item.id > talk.read) this.note(talk, item);
     return true;
   }
@@ -174,13 +196,13 @@ export class State {
     if (item.from === this.me.name || item.answer || item.note) return;
     talk.unread++;
     talk.named += this.names(talk, item);
-    talk.urgent = Math.max(talk.urgent, priority(item.headers));
+    talk.urgent = Math.max(talk.urgent, item.headers.priority);
   }
 
   /** Whether a message is for the reader: written to them, or with their name in it. */
   names(talk, { data, headers }) {
     if (kind(talk.key) === "person") return true;
-    const text = `${headers?.title ?? ""} ${typeof data === "string" ? data : ""}`.toLowerCase();
+    const text = `${headers.title} ${typeof data === "string" ? data : ""}`.toLowerCase();
     const name = this.me.name.toLowerCase();
     for (let at = text.indexOf(name); name && at >= 0; at = text.indexOf(name, at + 1)) {
       if (!/[\w-]/.test(text[at - 1] ?? " ") && !/[\w-]/.test(text[at + name.length] ?? " ")) return true;
@@ -196,7 +218,7 @@ export class State {
 
   /** Takes messages of the past. They are unread if they came after the last one that was read. */
   history(talk, messages) {
-    for (const message of messages) this.add(talk, message);
+    for (const message of messages) this.add(talk, toItem(message));
   }
 
   /** The reader comes to what is unread. The rule above it stays until they go. */
@@ -212,7 +234,7 @@ export class State {
 
   /** Shows at once what is being sent. `sent` or `unsent` follows. */
   say(talk, data, headers, now) {
-    const item = { id: this.local(talk, now), from: this.me.name, at: new Date(now).toISOString(), data, headers, pending: true };
+    const item = { id: this.local(talk, now), from: this.me.name, at: new Date(now).toISOString(), ...sanitize({ data, headers }), pending: true };
     this.insert(talk, item);
     talk.mark = "";
     return item;
@@ -230,16 +252,19 @@ export class State {
 
   /** What the next page goes on with. */
   save() {
-    return this.list().map(({ key, read, muted, draft, items }) => ({
-      key, read, muted, draft,
-      items: kind(key) === "person" ? items.filter((item) => item.from && !item.pending && !(item.size > 10_000)).slice(-SAVED) : [],
-    }));
+    let budget = SAVED_SIZE;
+    const isSaved = (item) => item.from && !item.pending && !(item.size > 10_000);
+    const newest = (items) => items.filter(isSaved).slice(-SAVED).map(({ id, from, at, data }) => ({ id, from, at, data }))
+      .reverse().filter((item) => budget > 0 && (budget -= JSON.stringify(item).length) >= 0).reverse();
+    // Conversations that the reader has opened get the budget first.
+    const talks = this.list().sort((a, b) => Boolean(a.isUnopened) - Boolean(b.isUnopened));
+    return talks.map(({ key, read, muted, draft, isUnopened, items }) =>
+      ({ key, read, muted, draft, isUnopened, items: kind(key) === "person" ? newest(items) : [] }));
   }
 
   restore(saved) {
-    for (const { key, read, muted, draft, items } of saved) {
-      const talk = Object.assign(this.talk(key), { read, muted, draft });
-      for (const item of items) this.add(talk, item);
+    for (const { key, read, muted, draft, isUnopened, items } of saved) {
+      this.history(Object.assign(this.talk(key), { read, muted, draft, isUnopened }), items);
     }
   }
 }

@@ -38,13 +38,20 @@ export function bytes(n) {
 /** 1 person, 2 people */
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 
-/** Text of others without what could hide or turn it: such characters are shown as \u{202e}. */
-export const visible = (text) =>
-  text.replace(/[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]/g, (c) =>
-    c === "\r" ? "" : `\\u{${c.codePointAt(0).toString(16)}}`);
+/** Escapes control and bidirectional formatting characters as \u{202e}, and shortens stacks of combining marks. */
+export const visible = (text) => text
+  .replace(/[\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g, (c) =>
+    c === "\r" ? "" : `\\u{${c.codePointAt(0).toString(16)}}`)
+  .replace(/([\p{M}\p{Cf}]{8})[\p{M}\p{Cf}]+/gu, "$1");
 
-/** What a payload says in one line. */
-export const line = (data) => visible(typeof data === "string" ? data : JSON.stringify(data)).replace(/\s+/g, " ");
+/** Shortens a text to `max` characters, including `suffix`. */
+export const truncate = (text, max, suffix = "…") => (text.length > max ? text.slice(0, max - suffix.length) + suffix : text);
+
+/** A payload as one line of at most `max` characters. */
+export function line(data, max = Infinity) {
+  const text = truncate(typeof data === "string" ? data : JSON.stringify(data), max);
+  return truncate(visible(text).replace(/\s+/g, " "), max);
+}
 
 /** The dimmed first part of a name, and its last word: ["alerts.", "disk"]. */
 export function split(name) {

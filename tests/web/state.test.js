@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { KEPT, State, columns, keyOf, kind, layout, place, priority } from "../../server/web/state.js";
+import { KEPT, MAX_UNOPENED, State, columns, keyOf, kind, layout, place } from "../../server/web/state.js";
 
 const NOW = Date.parse("2026-05-01T09:30:00Z");
 const id = (n) => `Ve5p${String(n).padStart(8, "0")}`;
@@ -149,10 +149,39 @@ test("rules divide days and what is new, and names, times and headings are not r
   assert.deepEqual(rows, ["day", "time name", "", "day", "time name", "new", "time name", "same", "time name"]);
 });
 
-test("priorities are words or numbers", () => {
-  assert.deepEqual([undefined, "high", "5", "MIN", "u=1, i"].map((priority_) => priority({ priority: priority_ })), [3, 4, 5, 1, 3]);
-});
-
 test("flat objects of short values are rows", () => {
   assert.deepEqual([{ a: 1, b: "x" }, { a: {} }, [1], "x", {}, { a: "y".repeat(40) }].map(columns), [["a", "b"], null, null, null, null, null]);
+});
+
+test("only the sender can replace or delete a notification", () => {
+  const { talk, hear } = start("ops");
+  const [update, removal] = [{ sequence: "fire" }, { sequence: "fire", event: "message_delete" }];
+  hear(message(1, { headers: update }), message(2, { from: "eve", headers: removal }), message(3, { from: "eve", headers: update }));
+  hear(message(4, { from: "anon-1", headers: update }), message(5, { from: "anon-2", headers: update }));
+  assert.deepEqual(texts(talk), ["text 1", "text 3", "text 5"]);
+});
+
+test("replaced notifications do not count towards the size limit", () => {
+  const { state, talk, hear } = start("ops");
+  hear(message(1));
+  for (let n = 2; n <= 50; n++) state.receive(message(n, { headers: { sequence: "a" } }), 1 << 20, NOW);
+  assert.deepEqual(texts(talk), ["text 1", "text 50"]);
+});
+
+test("direct messages from many names fill neither the list nor the storage", () => {
+  const { state, hear } = start("@zoe");
+  const direct = (from, data) => message(1, { event: "direct", id: undefined, from, data });
+  hear(direct("zoe", "lunch?"));
+  for (let n = 0; n < 3000; n++) hear(direct(`eve${Math.floor(n / 10)}`, "x".repeat(9000)));
+  assert.equal(state.talks.size, MAX_UNOPENED + 1);
+  assert.ok(JSON.stringify(state.save()).length < 2e6);
+  assert.equal(state.save().find(({ key }) => key === "@zoe").items[0].data, "lunch?");
+});
+
+test("names of prototype properties are ordinary names", () => {
+  for (const name of ["__proto__", "constructor"]) {
+    const { talk, hear } = start(name);
+    hear(message(1, { channel: name, from: name, headers: { priority: name, tags: name, sequence: name } }));
+    assert.deepEqual([texts(talk), talk.urgent], [["text 1"], 3]);
+  }
 });

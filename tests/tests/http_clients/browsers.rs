@@ -63,6 +63,14 @@ fn the_web_client_works_in_a_browser() {
 }
 
 #[test]
+fn a_message_cannot_break_or_drive_the_web_client() {
+    let hub = Hub::start();
+    let Some(mut chromium) = browser(&script("../web/hostile.py")) else { return };
+    chromium.arg(url(&hub, ""));
+    assert_eq!(lines(Program::start(chromium)).len(), 7);
+}
+
+#[test]
 fn a_new_member_chooses_a_channel_and_changes_the_password() {
     let (hub, _) = with_accounts();
     hub.operator().ask("create ops Release day").ok();

@@ -4,12 +4,13 @@ use super::response::Response;
 use std::hash::BuildHasher;
 use std::sync::LazyLock;
 
-/// Nothing of another host runs or is loaded, except for pictures in messages.
+/// Nothing of another host runs or is loaded, except for pictures in messages. DNS prefetching would reveal to the
+/// sender of a link that it was displayed.
 const HEADERS: &str = "Cache-Control: no-cache\r\n\
     Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-    img-src 'self' http: https: data: blob:; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
+    img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'\r\n\
-    Referrer-Policy: no-referrer\r\nX-Content-Type-Options: nosniff\r\n";
+    Referrer-Policy: no-referrer\r\nX-DNS-Prefetch-Control: off\r\n";
 
 macro_rules! files {
     ($($name:literal)*) => {
@@ -21,7 +22,7 @@ files! {
     "index.html" "hubbub.css" "icon.svg" "manifest.json"
     "admin.js" "choices.js" "commands.js" "composer.js" "connection.js" "dom.js" "door.js" "emoji.js" "keys.js" "log.js"
     "main.js" "markdown.js" "message.js" "search.js" "settings.js" "side.js" "state.js" "switcher.js" "table.js" "text.js"
-    "welcome.js"
+    "welcome.js" "actions.js" "sanitize.js"
 }
 
 /// The version of all files together: a browser asks whether it has them.

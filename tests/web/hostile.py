@@ -1,0 +1,208 @@
+"""Sends hostile messages to the web client: python3 hostile.py http://127.0.0.1:7411 [folder for screenshots]
+
+The hub has no accounts, so a forged request would succeed. Has the same prerequisites as browser.py.
+"""
+
+import http.server
+import json
+import os
+import shutil
+import struct
+import sys
+import threading
+import urllib.request
+import uuid
+import zlib
+
+from playwright.sync_api import expect, sync_playwright
+
+HUB = sys.argv[1]
+FORGED = "/deploy/publish?message=forged"
+# Browsers send no Fetch Metadata to the last name.
+ALIASES = [HUB, HUB.replace("127.0.0.1", "localhost"), HUB.replace("127.0.0.1", "hub.internal")]
+
+
+class Redirect(http.server.BaseHTTPRequestHandler):
+    """A third-party site that redirects to the hub."""
+
+    def do_GET(self):
+        self.send_response(302)
+        self.send_header("Location", HUB + FORGED)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def post(path, body):
+    with urllib.request.urlopen(HUB + path, body) as response:
+        return json.load(response)
+
+
+def command(op, **args):
+    return post(f"/v1/{op}", json.dumps(args).encode())
+
+
+def channel(page):
+    return page.url.rsplit("/", 1)[1]
+
+
+def publish(page, data="x", **headers):
+    headers = {name.replace("_", "-"): value if isinstance(value, str) else json.dumps(value) for name, value in headers.items()}
+    command("publish", channel=channel(page), data=data, headers=headers)
+
+
+def wait_until_rendered(page):
+    marker = uuid.uuid4().hex
+    publish(page, marker)
+    expect(page.locator(".log").get_by_text(marker)).to_be_in_viewport()
+
+
+def deployed():
+    return [message["data"] for message in command("history", channel="deploy")["messages"]]
+
+
+def screenshot(page, name):
+    if len(sys.argv) > 2:
+        page.screenshot(path=os.path.join(sys.argv[2], f"{name}.png"))
+
+
+def png(side):
+    def chunk(body):
+        return struct.pack(">I", len(body) - 4) + body + struct.pack(">I", zlib.crc32(body))
+
+    header = b"IHDR" + struct.pack(">IIBBBBB", side, side, 1, 0, 0, 0, 0)
+    return b"\x89PNG\r\n\x1a\n" + chunk(header) + chunk(b"IDAT" + zlib.compress(bytes((side // 8 + 1) * side))) + chunk(b"IEND")
+
+
+def malformed_messages_are_rendered(page):
+    for bad in ([None], {"toString": 1}, "9999-99-99T9Z", "__proto__", "[" * 5000 + "]" * 5000):
+        publish(page, bad, actions=bad, attachment=bad, priority=bad, tags=bad, click=bad, toString=bad)
+        publish(page, actions=[{"action": "copy", "label": bad}], attachment={"url": "/a", "name": bad, "type": bad, "size": bad})
+    wait_until_rendered(page)
+    page.reload()
+    wait_until_rendered(page)
+    page.locator("textarea").fill("/history")
+    page.locator("textarea").press("Enter")
+    expect(page.locator(".log table")).to_contain_text("9999-99-99T9Z")
+    expect(page.locator(".log .wrong")).to_have_count(0)
+
+
+def a_rendering_failure_affects_one_message(page):
+    page.evaluate("() => { HTMLQuoteElement.prototype.append = null; }")
+    publish(page, "> quote", content_type="text/markdown")
+    wait_until_rendered(page)
+    expect(page.locator(".log .wrong")).to_have_count(1)
+
+
+def messages_have_a_bounded_size(page):
+    for _ in range(30):
+        command("schedule", channel=channel(page), at="1h", data="later " * 2000)
+    page.reload()
+    expect(page.locator(".later").first).to_be_visible()
+    publish(page, "/me " + "http://a " * 50_000)
+    publish(page, "- `a`\n" * 50_000, content_type="text/markdown")
+    publish(page, "Z" + "\u0301" * 900, title="\u202eevil" + "\n" * 9000, tags="a," * 100_000)
+    publish(page, f"[{HUB}](http://evil.example)", content_type="text/markdown", actions=[{"action": "copy", "label": "W" * 900}])
+    wait_until_rendered(page)
+    screenshot(page, "bounded")
+    assert page.locator(".log").evaluate("(log) => log.scrollHeight < 3000 && log.scrollWidth <= log.clientWidth")
+    assert "\u202e" not in page.inner_text("body")
+    for unfolded in (1, 2):
+        page.get_by_role("button", name="More").first.click()
+        expect(page.get_by_role("button", name="Less")).to_have_count(unfolded)
+    assert page.locator(".log *").count() < 1500
+
+
+def only_uploaded_images_load_without_a_click(page):
+    requests = []
+    page.on("request", lambda request: "/static/" in request.url or requests.append(request.url))
+    for url in [FORGED, "/ops/json", THIRD_PARTY, *(alias + FORGED for alias in ALIASES)]:
+        publish(page, f"![a]({url})", attachment={"name": "a.png", "url": url}, icon=url, content_type="text/markdown")
+    uploads = []
+    for side in (16_000, 64):
+        with page.expect_request_finished(lambda request: "/file/" in request.url):
+            uploads.append(post(f"/{channel(page)}?filename={side}.png", png(side))["attachment"]["url"])
+    expect(page.get_by_alt_text("64.png")).to_be_visible()
+    expect(page.locator(".pic")).to_have_count(1)
+    assert set(requests) == set(uploads), requests
+
+    buttons = page.get_by_role("button", name="Show picture")
+    expect(buttons).to_have_count(3)
+    for refused in (1, 2, 3):
+        buttons.first.click()
+        expect(page.get_by_text("could not be loaded")).to_have_count(refused)
+
+
+def links_cannot_publish(page):
+    publish(page, title="target", click=FORGED)
+    publish(page, actions=[{"action": "view", "label": "target", "url": "//".join([HUB, "deploy/%70ublish/"])}])
+    for url in [THIRD_PARTY, *(alias + FORGED for alias in ALIASES[1:])]:
+        publish(page, f"[target]({url})", content_type="text/markdown")
+    links = page.get_by_role("link", name="target")
+    expect(links).to_have_count(5)
+    for link, button in [(links.first, "middle"), *((link, "left") for link in links.all())]:
+        with page.context.expect_page() as opened:
+            link.click(button=button)
+        expect(opened.value.locator("body")).to_contain_text("40301")
+        assert opened.value.reload().status == 403
+        opened.value.close()
+
+
+def buttons_need_confirmation(page):
+    publish(page, "Disk full", actions=[
+        {"action": "http", "label": "Command", "url": "/%761/publish?channel=deploy&data=forged"},
+        {"action": "http", "label": "Dismiss", "url": page.url + "?%74itle=Release", "body": "ship it"},
+        {"action": "copy", "label": "Code", "value": "1234\rrm -r x\n"},
+    ])
+    posts, dialog = [], page.locator(".confirm")
+    page.on("request", lambda request: request.method == "POST" and posts.append(request))
+    page.get_by_role("button", name="Command").click()
+    expect(page.locator(".doing output")).to_contain_text("may not send")
+    for label, text in (("Code", "rm -r x"), ("Dismiss", "title: Release ship it")):
+        page.get_by_role("button", name=label).click()
+        page.keyboard.press("Enter")
+        expect(dialog).to_contain_text(text)
+        screenshot(page, "confirm")
+        dialog.get_by_role("button", name="Cancel").click()
+        expect(dialog).to_have_count(0)
+    page.get_by_role("button", name="Dismiss").click()
+    dialog.get_by_role("button", name="Send").click()
+    expect(page.locator(".doing output")).to_have_text("done")
+    expect(page.locator(".log")).to_contain_text("ship it")
+    assert len(posts) == 1
+
+
+def editing_a_scheduled_message_runs_no_command(page):
+    box = page.locator("textarea")
+    page.get_by_role("button", name="Send later").click()
+    box.fill("//publish deploy forged")
+    box.press("Enter")
+    page.get_by_role("button", name="Change").click()
+    expect(box).to_have_value("//publish deploy forged")
+
+
+redirect = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Redirect)
+threading.Thread(target=redirect.serve_forever, daemon=True).start()
+THIRD_PARTY = f"http://localhost:{redirect.server_port}/a.png"
+command("publish", channel="deploy", data="genuine")
+expect.set_options(timeout=30_000)
+with sync_playwright() as playwright:
+    chromium = os.environ.get("CHROMIUM") or shutil.which("chromium")
+    flags = ["--no-sandbox", "--no-proxy-server", "--host-resolver-rules=MAP hub.internal 127.0.0.1"]
+    page, errors = playwright.chromium.launch(executable_path=chromium, args=flags).new_context().new_page(), []
+    page.on("pageerror", lambda error: errors.append(error))
+    for step in (
+        malformed_messages_are_rendered,
+        a_rendering_failure_affects_one_message,
+        messages_have_a_bounded_size,
+        buttons_need_confirmation,
+        editing_a_scheduled_message_runs_no_command,
+        only_uploaded_images_load_without_a_click,
+        links_cannot_publish,
+    ):
+        page.goto(f"{HUB}/{step.__name__}")
+        wait_until_rendered(page)
+        step(page)
+        assert (errors, deployed()) == ([], ["genuine"]), (errors, deployed())
+        print("ok", step.__name__)
