@@ -34,9 +34,19 @@ const FORMS = {
   tokens: ["token", { action: "create" }, [
     ["of", "Account"], ["label", "For", "text", "phone"],
     ["expires", "Ends after", "text", "90d, or never"], ["can", "May only", "text", "publish=builds.>"],
+    ["ownPassword", "Your password", "password", "or it ends at logout"],
   ]],
   rules: ["allow", {}, [["who", "Who", "text", "everyone"], ["subject", "On", "text", "team.>"], ["access", "May", Object.keys(RIGHTS)]]],
 };
+
+/** Runs a command under a password login. A token that is created this way outlives the page's own token. */
+async function requestWithPassword(op, args, account, password) {
+  const credentials = btoa(String.fromCharCode(...new TextEncoder().encode(`${account}:${password}`)));
+  const response = await fetch(`/v1/${op}`, { method: "POST", headers: { Authorization: `Basic ${credentials}` }, body: JSON.stringify(args) });
+  const reply = await response.json();
+  if (!response.ok) throw new Error(reply.error);
+  return reply;
+}
 
 export class Admin {
   constructor(app) {
@@ -80,14 +90,17 @@ export class Admin {
 
   /** The form for something new, or with `values` for a change. It shows a new token once. */
   edit(id, place, values = {}, also = {}) {
-    const [op, fixed, fields] = FORMS[id];
+    const { account } = this.app.state.me;
+    const [op, fixed, allFields] = FORMS[id];
+    const fields = allFields.filter(([name]) => account || name !== "ownPassword");
     const said = el("output");
     const close = () => place.replaceChildren();
     const send = async (event) => {
       event.preventDefault();
-      const filled = Object.fromEntries([...new FormData(event.target)].filter(([, value]) => value.trim()));
+      const { ownPassword, ...filled } = Object.fromEntries([...new FormData(event.target)].filter(([, value]) => value.trim()));
       try {
-        const { token } = await this.app.hub.request(op, { ...fixed, ...values, ...filled, ...also });
+        const args = { ...fixed, ...values, ...filled, ...also };
+        const { token } = await (ownPassword ? requestWithPassword(op, args, account, ownPassword) : this.app.hub.request(op, args));
         if (token) said.replaceChildren(el("code", {}, token), " Keep it now, it is not shown again");
         else close();
         this.look();

@@ -38,8 +38,7 @@ export class Connection {
 
   /** Connects, also if the next try were later. */
   connect() {
-    clearTimeout(this.timer);
-    this.drop();
+    this.stop();
     this.retryAt = null;
     this.heard = Date.now();
     const socket = (this.socket = new WebSocket(this.url));
@@ -49,17 +48,16 @@ export class Connection {
     this.changed();
   }
 
-  /** Ends the connection for good, until `connect`. */
+  /** Disconnects until `connect`. Pending commands fail, except idempotent ones, which wait for the next connection. */
   stop() {
     clearTimeout(this.timer);
-    this.drop();
-    this.online = false;
-  }
-
-  drop() {
-    const socket = this.socket;
+    this.socket?.close();
     this.socket = null;
-    socket?.close();
+    this.online = false;
+    for (const [id, command] of this.open) {
+      command.waits = Boolean(command.args.once);
+      if (!command.waits) this.settle(id, LOST);
+    }
   }
 
   async begin(socket) {
@@ -82,13 +80,8 @@ export class Connection {
   }
 
   lose() {
-    this.socket = null;
-    this.online = false;
+    this.stop();
     this.lostAt ??= Date.now();
-    for (const [id, command] of this.open) {
-      command.waits = Boolean(command.args.once);
-      if (!command.waits) this.settle(id, LOST);
-    }
     const pause = PAUSES[Math.min(this.tries++, PAUSES.length - 1)] * (0.75 + Math.random() / 2);
     this.retryAt = Date.now() + Math.max(pause, this.asked ?? 0);
     this.asked = null;
@@ -104,22 +97,17 @@ export class Connection {
 
   check() {
     if (!this.socket || this.retryAt) return;
-    if (Date.now() - this.heard > PATIENCE * 1.5) this.hangUp();
+    if (Date.now() - this.heard > PATIENCE * 1.5) this.lose();
     else if (this.online && document.visibilityState === "visible") this.ping(PATIENCE);
   }
 
   async ping(patience) {
     const [socket, sent] = [this.socket, performance.now()];
-    const timer = setTimeout(() => socket === this.socket && this.heard < Date.now() - patience && this.hangUp(), patience + 50);
+    const timer = setTimeout(() => socket === this.socket && this.heard < Date.now() - patience && this.lose(), patience + 50);
     await this.request("ping").catch(() => {});
     clearTimeout(timer);
     this.delay = performance.now() - sent;
     this.changed();
-  }
-
-  hangUp() {
-    this.drop();
-    this.lose();
   }
 
   receive(text) {
@@ -129,7 +117,7 @@ export class Connection {
     this.hear(message, text.length);
     if (message.event !== "closing" || !this.socket) return; // it is the last event of a connection
     this.asked = message.retry_ms;
-    this.hangUp();
+    this.lose();
   }
 
   settle(id, { ok, error }) {
@@ -175,7 +163,7 @@ export class Connection {
     command.at ??= Date.now();
     command.waits = false;
     // What a socket that is closing does not take is as lost as what was on its way.
-    if (this.socket.readyState !== WebSocket.OPEN) return;
+    if (this.socket?.readyState !== WebSocket.OPEN) return;
     this.socket.send(JSON.stringify({ op: command.op, ...command.args, repeat, id }));
   }
 }

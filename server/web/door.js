@@ -81,7 +81,7 @@ export class Door {
     const { app } = this;
     await app.hub.request("token", { action: "delete", of: app.login.token }).catch(() => {});
     app.hub.stop();
-    onpagehide = null;
+    app.isLoggedOut = true;
     localStorage.removeItem("hubbub");
     sessionStorage.clear();
     location.assign("/");

@@ -103,11 +103,14 @@ class App {
     let me;
     try {
       me = await hello({ name: this.saved.name, ...this.login }).catch((error) => {
-        if (error.code !== "name-taken") throw error;
-        this.complain(error.message);
+        // An anonymous client without rights may not choose a name.
+        const isNameDenied = error.code === "not-allowed" && this.saved.name;
+        if (error.code === "name-taken") this.complain(error.message);
+        else if (!isNameDenied) throw error;
         return hello(this.login);
       });
     } catch (error) {
+      if (error.code === "not-allowed" && this.login.token) this.door.remember(undefined);
       if (error.code !== "lost") this.door.open(error.message);
       throw error;
     }
@@ -128,6 +131,10 @@ class App {
     const away = this.hub.lostAt ? (Date.now() - this.hub.lostAt) / 1000 : 0;
     const joined = await Promise.all([...this.state.talks.values()].map((talk) => this.join(talk, command, away)));
     if (!this.talk.key) joined.push(await this.offer(command));
+    // Direct conversations do not reveal whether the hub requires a login.
+    if (joined.every((isAllowed) => isAllowed === undefined)) {
+      joined.push(await command("channels").then(() => true, ({ code }) => code !== "not-allowed"));
+    }
     if (!me.account && joined.includes(false) && !joined.includes(true)) {
       this.door.open();
       throw new Error("the hub wants a login");
@@ -202,11 +209,14 @@ class App {
       if (taken) this.arrived(taken);
     } else if (event.event === "notice") {
       this.state.remark(this.state.talks.get(keyOf(event.channel ?? "")) ?? this.talk, event.message, Date.now());
+      // A subscription was revoked, perhaps by the hub's first account. The greeting finds out whether a login is required.
+      if (event.channel && !this.login.token && this.hub.online) this.hub.connect();
     } else if (event.event === "request") {
       const { request_id, service, from, data } = event;
       this.answer("request", { ok: { from, service, data: line(sanitizePayload(data), 4000), answer: `/respond ${request_id} …` }, size });
     } else if (event.event === "closing" && event.code === "not-allowed") {
       this.login = {};
+      this.saved.name = undefined;
       this.complain(event.message);
     }
   }
@@ -514,6 +524,7 @@ class App {
   keep() {
     clearTimeout(this.storing);
     this.storing = undefined;
+    if (this.isLoggedOut) return;
     this.saved.talks = this.state.save();
     this.saved.unsent = this.hub.unsent;
     localStorage.hubbub = JSON.stringify(this.saved);

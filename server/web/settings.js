@@ -79,7 +79,7 @@ export class Settings {
         ["span", {}, "Account"],
         ["div", { class: "row" }, me.account ?? "none",
           me.account && ["button", { type: "button", class: "quiet", onclick: () => this.open("password") }, "Change password"],
-          me.account ? ["button", { type: "button", class: "quiet", onclick: away(() => app.door.leave()) }, "Log out"]
+          me.account || app.login.token ? ["button", { type: "button", class: "quiet", onclick: away(() => app.door.leave()) }, "Log out"]
             : ["button", { type: "button", class: "quiet", onclick: away(() => app.door.open()) }, "Log in"]],
         ["span", {}, ""],
         ["div", { class: "row" }, ["a", { href: "/?hub", onclick: away(() => {}) }, "The hub"],
@@ -89,7 +89,7 @@ export class Settings {
 
   /** The page is logged in with a token, which may not change the password: so the old one logs in first. */
   password() {
-    const { hub, state } = this.app;
+    const { door, hub, state } = this.app;
     const said = el("p", { class: "wrong", role: "alert" });
     const change = async (event) => {
       event.preventDefault();
@@ -98,7 +98,13 @@ export class Settings {
         await hub.request("login", { name: state.me.account, password: old.value }).catch((error) => {
           throw error.code === "not-allowed" ? new Error("That is not your current password") : error;
         });
-        await hub.request("password", { password: next.value });
+        // That login has ended the subscriptions, and the change revokes the page's token.
+        const password = next.value;
+        await hub.request("password", { password }).catch((error) => {
+          hub.connect();
+          throw error;
+        });
+        door.login({ name: state.me.account, password });
         fill(this.dialog, [el("h2", {}, "Password"), el("p", { role: "status" }, "Your new password counts from now on.")]);
       } catch ({ message }) {
         said.textContent = message;
