@@ -228,7 +228,7 @@ impl Job for Durable {
         let name = &self.channel.name;
         let last_place = transaction.last_place_of(name)?;
         if last_place >= self.first_id.place {
-            // Another server's clock is ahead, or it was quicker.
+            // Another thread or server committed a later id first. Ids must ascend with sequence numbers.
             let history = &hub.channels.history;
             self.first_id = history.next_id_after(last_place, self.at.unix_ms(), self.messages.len());
         }

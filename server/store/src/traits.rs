@@ -83,10 +83,8 @@ pub trait Transaction {
     /// last that the hub knows. `record.seq` is ignored. If the place is there already, because this is a retry, nothing is
     /// added, and the number is that of the first time.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
-    /// The place of a channel's last message, if servers share the database. A new one must have a later place.
-    fn last_place_of(&mut self, _channel: &str) -> Result<u64, Error> {
-        Ok(0)
-    }
+    /// The place of a channel's last message, or 0. A new one must have a later place.
+    fn last_place_of(&mut self, channel: &str) -> Result<u64, Error>;
     /// Has the common numbers of a channel begin after this one, if servers share the database and have given none yet.
     fn continue_after(&mut self, _channel: &str, _seq: u64) -> Result<(), Error> {
         Ok(())

@@ -1,5 +1,6 @@
 //! Messages that are published while a subscription switches from replay to live delivery.
 
+use hubbub_shared::message_id::MessageId;
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{json, Value};
@@ -9,8 +10,8 @@ use std::sync::mpsc::{channel, TryRecvError};
 const ROUNDS: usize = 40;
 
 /// Runs `test` while several clients publish to the durable channel `k.a`.
-fn under_load(test: impl FnOnce(&Hub)) {
-    let hub = Hub::with(["--keep", "k.>=1d"]);
+fn under_load(threads: &str, test: impl FnOnce(&Hub)) {
+    let hub = Hub::with(["--keep", "k.>=1d", "--threads", threads]);
     hub.operator().ask("publish k.a first").ok();
     std::thread::scope(|scope| {
         let _stop_on_drop = [(); 3].map(|()| {
@@ -43,7 +44,7 @@ fn assert_contiguous(mut seqs: Vec<u64>) {
 
 #[test]
 fn every_replayed_message_names_its_pattern() {
-    under_load(|hub| {
+    under_load("1", |hub| {
         for _ in 0..ROUNDS {
             let mut client = hub.client(Encoding::Json);
             client.ask(&format!("subscribe k.> since={}", latest(hub).0)).ok();
@@ -56,7 +57,7 @@ fn every_replayed_message_names_its_pattern() {
 
 #[test]
 fn a_replay_and_an_overlapping_live_subscription_are_both_complete() {
-    under_load(|hub| {
+    under_load("1", |hub| {
         for [live, replayed] in [["k.a", "k.>"], ["k.>", "k.a"], ["k.*", "k.>"]].repeat(ROUNDS / 2) {
             let mut socket = hub.socket();
             let (since, seq) = latest(hub);
@@ -83,7 +84,7 @@ fn a_replay_and_an_overlapping_live_subscription_are_both_complete() {
 
 #[test]
 fn the_filter_of_an_http_stream_applies_during_the_switch() {
-    under_load(|hub| {
+    under_load("1", |hub| {
         for _ in 0..ROUNDS {
             let path = format!("/k.a/json?poll=1&priority=5&since={}", latest(hub).0);
             let body = hub.stream(&path, &[]).rest_lines().concat();
@@ -94,7 +95,7 @@ fn the_filter_of_an_http_stream_applies_during_the_switch() {
 
 #[test]
 fn resuming_a_pattern_prints_every_durable_message() {
-    under_load(|hub| {
+    under_load("1", |hub| {
         let state = tempfile::tempdir().unwrap();
         let mut printed = 0;
         for _ in 0..ROUNDS / 4 {
@@ -108,5 +109,18 @@ fn resuming_a_pattern_prints_every_durable_message() {
                 assert_eq!(message["seq"], printed, "{message}");
             }
         }
+    });
+}
+
+/// A replay is sorted by id, and clients drop a sequence number that is lower than the previous one as a duplicate.
+#[test]
+fn ids_ascend_with_sequence_numbers_on_several_threads() {
+    under_load("3", |hub| {
+        let mut client = hub.client(Encoding::Json);
+        client.ask_object(json!({"op": "hello", "ids": true})).ok();
+        client.ask("subscribe k.a").ok();
+        let ids: Vec<MessageId> =
+            (0..3000).map(|_| client.event().get("id").as_str().unwrap().parse().unwrap()).collect();
+        assert_eq!(ids.windows(2).find(|pair| pair[0] >= pair[1]), None);
     });
 }

@@ -163,6 +163,10 @@ impl Transaction for SqliteTransaction<'_> {
         })
     }
 
+    fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
+        self.part(|this| Ok(this.memory.channels.find(this.connection, channel)?.map_or(0, |c| c.last_place)))
+    }
+
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
         self.add(channel, record, |_| record.seq).map(drop)
     }
