@@ -142,3 +142,16 @@ fn dead_letters_are_delivered_without_a_database() {
     let hub = Hub::with(["--database=false"]);
     assert_eq!(fail_jobs(&hub, 1).event().get("data"), "x");
 }
+
+#[test]
+fn an_omitted_attachment_budget_keeps_its_stored_value() {
+    let disk = Store::Sqlite.disk().unwrap();
+    run(&disk, &["--files", "100GiB"], &[]);
+    let large = disk.path().join("files/large.bin");
+    std::fs::create_dir_all(large.parent().unwrap()).unwrap();
+    // A sparse file above the default budget.
+    std::fs::File::create(&large).unwrap().set_len(2 << 30).unwrap();
+
+    disk.hub().start().http("PUT /ops", &["Filename: a.txt"], "small").ok();
+    assert!(large.exists());
+}
