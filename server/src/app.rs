@@ -7,7 +7,7 @@ use crate::cluster::shell::{Setup, Shell};
 use crate::cluster::{joining, Member};
 use crate::config::{Config, JoinAddr};
 use crate::control::{self, Serving};
-use crate::data_dir::Marker;
+use crate::data_dir::{Flag, Marker};
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
@@ -135,7 +135,10 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let ports = std::iter::once((listener, protocols.client_port())).chain(others);
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
-            joining::linked(&shell, &run_dir, &config.cluster).await;
+            let is_isolated = joining::linked(&shell, &run_dir, &config.cluster).await;
+            if config.store.is_none() {
+                guard_first_join(&shell, Marker::new(&data_dir), is_isolated);
+            }
             if let Some((watch, store)) = watch.zip(store.clone()) {
                 // Not before the links: the groups on other servers are to get what applications publish.
                 let hub = hub.clone();
@@ -199,6 +202,29 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         "hubbubd stopped"
     );
     Ok(())
+}
+
+/// Keeps a server that has never reached its cluster closed to anonymous clients, because the cluster may have accounts.
+fn guard_first_join(shell: &Arc<Shell>, marker: Marker, is_isolated: bool) {
+    let access = shell.servers.access.clone();
+    if access.has_accounts() || marker.has(Flag::JoinedOpenCluster).unwrap_or(false) {
+        return;
+    }
+    if is_isolated {
+        log::warn!(
+            "anonymous clients have no rights until another server has sent the cluster's accounts and rules"
+        );
+        rt::spawn(access.clone().close_until(joining::synced(shell.clone())));
+    }
+
+    let synced = joining::synced(shell.clone());
+    rt::spawn(async move {
+        synced.await;
+        if !access.has_accounts() {
+            // If this fails, as it does without a database, the next start waits for a peer again.
+            let _ = rt::unblock(move || marker.set(Flag::JoinedOpenCluster)).await;
+        }
+    });
 }
 
 /// Says that clients are served from now on, in the ready file and in the log.

@@ -19,12 +19,15 @@ const MARKER_FILE: &str = "store";
 pub enum Flag {
     /// An account, rule or ban has been committed to the database.
     HasAcl,
+    /// The server has been linked with a cluster that had no accounts.
+    JoinedOpenCluster,
 }
 
 impl Flag {
     fn as_str(self) -> &'static str {
         match self {
             Flag::HasAcl => "has-acl",
+            Flag::JoinedOpenCluster => "joined-open-cluster",
         }
     }
 }

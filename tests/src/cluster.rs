@@ -163,7 +163,7 @@ pub fn wait_one_hub(hubs: &[&Hub], limit: Duration) -> Duration {
     let started = Instant::now();
     let mut views = Vec::new();
     let joined = wait::within(limit, || {
-        views = hubs.iter().map(|hub| view(&mut hub.client(Encoding::Json))).collect();
+        views = hubs.iter().map(|hub| view(&mut hub.operator())).collect();
         let names: BTreeSet<&str> = views.iter().map(|view| view.own.as_str()).collect();
         let is_whole = |view: &View| view.missing.is_empty() && view.alive.iter().eq(names.iter().copied());
         views.iter().all(is_whole).then_some(())

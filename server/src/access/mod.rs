@@ -26,6 +26,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use records::{Entry, Record, Records, Role, EVERYONE};
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
@@ -85,6 +86,8 @@ struct Known {
     records: Records,
     /// The rules of each account and of everyone, in the order in which they count.
     rules: HashMap<Box<str>, Vec<Rule>>,
+    /// Whether a peer may have records that this server has never received.
+    is_incomplete: bool,
 }
 
 /// What somebody may do by default.
@@ -147,6 +150,22 @@ impl Access {
             known.records.forget_delivered(now_ms - DELIVERED_MS);
         }
         !known.records.has(if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 })
+    }
+
+    /// Withholds the default rights of an open hub until `synced` completes. Takes effect before the returned future is polled.
+    pub fn close_until(self: Arc<Self>, synced: impl Future<Output = ()>) -> impl Future<Output = ()> {
+        let (was_plain, version) = {
+            let mut known = self.known.write();
+            known.is_incomplete = true;
+            (self.is_plain.swap(false, Ordering::AcqRel), self.version.fetch_add(1, Ordering::AcqRel) + 1)
+        };
+        async move {
+            synced.await;
+            let mut known = self.known.write();
+            known.is_incomplete = false;
+            let is_unchanged = self.version.fetch_add(1, Ordering::AcqRel) == version;
+            self.is_plain.store(was_plain && is_unchanged, Ordering::Release);
+        }
     }
 
     /// What was decided since the last call.
@@ -256,6 +275,9 @@ impl Access {
 
     /// What everybody may do where no rule says anything.
     fn default(&self, known: &Known) -> &'static [Rule] {
+        if known.is_incomplete {
+            return &[];
+        }
         let everyone = known.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
         let may_all = match self.strangers {
             _ if everyone.iter().any(|rule| rule.subject == ALL[0].subject) => false,

@@ -44,7 +44,9 @@ pub fn start(shell: &Arc<Shell>, run_dir: &RunDir, config: &ClusterConfig) -> io
 
 /// Waits until this server is linked with all others that it can find, so that messages of its first clients reach
 /// everybody. If that takes too long, subscribers get a notice once the missing links are there.
-pub async fn linked(shell: &Shell, run_dir: &RunDir, config: &ClusterConfig) {
+///
+/// Returns whether the server is isolated: peers are configured or were discovered, but none has sent its snapshot.
+pub async fn linked(shell: &Shell, run_dir: &RunDir, config: &ClusterConfig) -> bool {
     let deadline = Instant::now() + LINKING;
     let here = others(shell, run_dir).await;
     let looks_elsewhere = !config.join.is_empty() || config.lan;
@@ -55,11 +57,25 @@ pub async fn linked(shell: &Shell, run_dir: &RunDir, config: &ClusterConfig) {
         let are_found = here.iter().all(is_linked) && (!looks_elsewhere || !peers.is_empty());
         let missing = shell.servers.everyone().missing;
         if are_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
-            return;
+            return false;
         }
         if rt::before(deadline, changed).await.is_none() {
-            return log::info!(linked = peers.len(), missing:? = missing; "not all other servers answer yet");
+            log::info!(linked = peers.len(), missing:? = missing; "not all other servers answer yet");
+            let is_alone =
+                config.join.is_empty() && here.is_empty() && missing.is_empty() && peers.is_empty();
+            return !is_alone && !peers.iter().any(|peer| peer.is_confirmed());
         }
+    }
+}
+
+/// Waits until a peer has sent its snapshot, which includes all of its access records.
+pub async fn synced(shell: Arc<Shell>) {
+    loop {
+        let changed = shell.servers.peers.changed.listen();
+        if shell.servers.peers.all().iter().any(|peer| peer.is_confirmed()) {
+            return;
+        }
+        changed.await;
     }
 }
 

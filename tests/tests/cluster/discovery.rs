@@ -91,7 +91,7 @@ fn clusters_of_different_names_are_kept_apart() {
     // Not even when it is told to.
     let join = cluster.hub(0).peer_addr().to_string();
     let stray = hub::builder().name("stray").args(["--cluster", "red", "--join", &join]).start();
-    let mut listener = stray.client(Encoding::Json);
+    let mut listener = stray.operator();
     listener.ask("subscribe ops").ok();
     for hub in cluster.hubs() {
         hub.client(Encoding::Json).ask("publish ops hello").ok();
@@ -118,7 +118,7 @@ fn without_a_secret_a_server_of_the_same_name_ends_nobody() {
     let join = first.peer_addr().to_string();
     let second = hub::builder().name("alpha").args(["--join", &join]).start();
     for hub in [&first, &second] {
-        let mut client = hub.client(Encoding::Json);
+        let mut client = hub.operator();
         client.ask("subscribe ops").ok();
         second.logged("a server called alpha is in the cluster already");
         client.ask("publish ops on").ok();

@@ -2,7 +2,8 @@
 
 use hubbub_tests::disk::Store;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{on_every_store, Disk, Encoding, Hub};
+use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub};
+use rustix::process::Signal;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -191,4 +192,43 @@ fn data_files_are_private_in_an_existing_directory() {
             make_public(name);
         }
     }
+}
+
+fn accepts(hub: &Hub, command: &str) -> Option<()> {
+    hub.client(Encoding::Json).ask(command).whole().get("ok").map(drop)
+}
+
+#[test]
+fn a_new_server_is_closed_until_it_has_the_access_records_of_its_cluster() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let token = create_closed_hub(&disk);
+    let alpha = disk.hub().start();
+    alpha.process().pause();
+    let joining = hub::builder().name("beta").args(["--join", &alpha.peer_addr().to_string()]).start();
+    let local = hub::builder().name("gamma").run_dir(alpha.run_dir()).start();
+    for hub in [&joining, &local] {
+        assert_eq!(hub.client(Encoding::Json).ask("subscribe >").code(), "not-allowed");
+        assert!([401, 403].contains(&hub.http("PUT /ops", &[], "x").status));
+    }
+
+    alpha.process().signal(Signal::CONT);
+    hubbub_tests::cluster::wait_one_hub(&[&alpha, &joining, &local], wait::PATIENCE);
+    assert_closed(&joining, &token);
+    assert_closed(&local, &token);
+}
+
+#[test]
+fn a_new_server_of_an_open_cluster_opens_after_its_first_link() {
+    let (alpha, disk) = (hub::builder().name("first").start(), Store::Sqlite.disk().unwrap());
+    let start = || disk.hub().args(["--join", &alpha.peer_addr().to_string()]).start();
+    alpha.process().pause();
+    let hub = start();
+    assert_eq!(accepts(&hub, "subscribe ops"), None);
+    alpha.process().signal(Signal::CONT);
+    wait::until("anonymous access", || accepts(&hub, "subscribe ops"));
+    wait::until("the marker", || fs::read_to_string(disk.path().join("store")).unwrap().find("joined"));
+
+    hub.kill();
+    alpha.process().pause();
+    assert_eq!(accepts(&start(), "subscribe ops"), Some(()));
 }
