@@ -149,7 +149,7 @@ fn a_network_that_loses_a_fifth_of_all_packets_makes_nobody_give_up_another() {
         watcher.ask("subscribe $sys.server.*").ok();
     }
     for at in 0..3 {
-        network.deafen(at, "numgen random mod 5 == 0");
+        network.deafen(at, "numgen inc mod 5 == 0");
     }
     let since = Instant::now();
     let mut said = 0;

@@ -89,7 +89,7 @@ fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
         Fault::Pause | Fault::Hang => cluster.stop(step.server),
         Fault::Deaf | Fault::Apart | Fault::Loss => {
             let Some(network) = network else { return };
-            let rule = if step.fault == Fault::Loss { "numgen random mod 5 == 0" } else { "" };
+            let rule = if step.fault == Fault::Loss { "numgen inc mod 5 == 0" } else { "" };
             network.deafen_to(step.server, &step.others, rule);
             if step.fault == Fault::Apart {
                 network.mute_to(step.server, &step.others);

@@ -1,5 +1,5 @@
 //! Real servers under load and under faults, and a checker of what the documents promise. The faults come from a
-//! seed, which is printed with them. `HUBBUB_FAULTS_MINUTES` sets how long it goes on, and `HUBBUB_SEED` repeats a run.
+//! seed, which is printed with them. `HUBBUB_FAULTS_MINUTES` sets how long it goes on, and `HUBBUB_SEED` selects other faults.
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 
@@ -24,6 +24,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+/// The seed unless `HUBBUB_SEED` is set. Its first round has four different faults, with or without namespaces.
+const DEFAULT_SEED: u64 = 639;
 /// Faults of one round. After each round, everything must be well again.
 const FAULTS: usize = 4;
 /// What a slow machine may need for what the servers do in ten seconds at most, and the last messages.
@@ -37,15 +39,13 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn promises_hold_while_servers_fail() {
-    let seed = setting("HUBBUB_SEED").unwrap_or_else(|| fastrand::u64(..1_000_000));
+    let seed = setting("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
     let minutes = setting("HUBBUB_FAULTS_MINUTES").unwrap_or(0);
     println!("HUBBUB_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let count = rng.usize(3..=if minutes > 0 { 5 } else { 3 });
+    // Without namespaces, only partitions and packet loss are skipped.
     let network = Network::of(count).map(std::sync::Arc::new);
-    if network.is_none() {
-        println!("so there are no partitions and no packet loss, but all other faults");
-    }
     let places = network.clone();
     let mut cluster = Cluster::with(count, move |at, builder| match &places {
         Some(network) => {

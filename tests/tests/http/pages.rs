@@ -132,6 +132,7 @@ fn guesses_through_a_proxy_shut_out_only_their_address() {
     admin.ask("account add ann role=admin battery-staple").ok();
     // `ann:battery-staple` and `ann:wrong`.
     let (right, wrong) = ("YW5uOmJhdHRlcnktc3RhcGxl", "YW5uOndyb25n");
+    fastrand::seed(1);
     let from = |ip: &str, secret: &str| {
         let login = format!("Authorization: Basic {secret}");
         // What a visitor has made up comes first.

@@ -29,11 +29,11 @@ fn hold_back(primary: &Postgres) {
 #[test]
 fn no_acknowledged_message_is_lost_with_the_primary() {
     for run in 0..std::env::var("HUBBUB_FAILOVERS").map_or(2, |runs| runs.parse().unwrap()) {
-        fail_over(run % 2 == 1);
+        fail_over(1_000 + run * 377 % 1_000, run % 2 == 1);
     }
 }
 
-fn fail_over(is_replica_late: bool) {
+fn fail_over(after_messages: u64, is_replica_late: bool) {
     let Some((mut primary, replica, url)) = pair() else { return };
     primary.await_replica();
     let (cluster, load) = (cluster(&url), &Load::default());
@@ -48,7 +48,7 @@ fn fail_over(is_replica_late: bool) {
             scope.spawn(move || load.publish(n, |text| insist(&mut client, text)))
         };
         let publishers: Vec<_> = (0..24).map(publisher).collect();
-        running.more(fastrand::u64(1_000..2_000));
+        running.more(after_messages);
         if is_replica_late {
             hold_back(&primary);
             // A hub that did not wait for the replica would acknowledge much in this time.

@@ -160,6 +160,7 @@ fn no_acknowledged_message_is_lost_however_often_the_server_is_killed(disk: &Dis
     const PUBLISHERS: usize = 3;
     let acknowledged: Vec<Acknowledged> = (0..PUBLISHERS).map(|_| Acknowledged::default()).collect();
     let mut next = [0; PUBLISHERS];
+    let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..kills() {
         let hub = start(disk);
         let count = || acknowledged[0].lock().unwrap().len();
@@ -172,7 +173,7 @@ fn no_acknowledged_message_is_lost_however_often_the_server_is_killed(disk: &Dis
                 })
                 .collect();
             wait::within(wait::PATIENCE, || (count() > before).then_some(()));
-            thread::sleep(Duration::from_millis(fastrand::u64(5..120)));
+            thread::sleep(Duration::from_millis(rng.u64(5..120)));
             hub.process().signal(rustix::process::Signal::KILL);
             publishers.into_iter().enumerate().for_each(|(n, thread)| next[n] = thread.join().unwrap());
         });
