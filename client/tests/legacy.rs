@@ -26,10 +26,10 @@ fn server(serve: impl Fn(TcpStream) + Clone + Send + 'static) -> SocketAddr {
 fn says(answer: impl Into<Vec<u8>>) -> SocketAddr {
     let answer = answer.into();
     server(move |mut client| {
-        let mut asked = [0; 4096];
-        let _ = client.set_read_timeout(Some(std::time::Duration::from_millis(100)));
-        let _ = client.read(&mut asked);
         let _ = client.write_all(&answer);
+        let _ = client.shutdown(std::net::Shutdown::Write);
+        // Closing with unread input would reset the connection.
+        let _ = std::io::copy(&mut client, &mut std::io::sink());
     })
 }
 

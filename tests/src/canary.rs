@@ -1,5 +1,5 @@
 //! A healthy client that shares the hub with an attack. It publishes steadily, receives its own messages, and
-//! records losses and latencies.
+//! records losses and [stalls](crate::process::Process::stall).
 
 use crate::hub::Hub;
 use hubbub_shared::Encoding;
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 /// Messages per second.
 const RATE: u32 = 20;
-/// The longest time that a message may take. On a quiet machine the worst attack costs half a second in a debug
-/// build, and a tenth of that in a release build. This limit allows for busy machines.
+/// The longest stall of a message. On a quiet machine the worst attack costs half a second in a debug
+/// build, and a tenth of that in a release build.
 const BOUND: Duration = Duration::from_secs(5);
 
 /// A running canary.
@@ -28,15 +28,17 @@ impl Canary {
         listener.ask("subscribe canary.song").ok();
         let stop = Arc::new(AtomicBool::new(false));
         let until = stop.clone();
+        let process = hub.process();
         let sing = move || {
             let mut took = Vec::new();
             // Send at least one message, however short the attack was.
             while took.is_empty() || !until.load(Ordering::Relaxed) {
                 let started = Instant::now();
-                singer.ask("publish canary.song tweet").ok();
-                let event = listener.event();
-                assert_eq!(event.get("seq"), took.len() as u64 + 1, "a message was lost");
-                took.push(started.elapsed());
+                let stall = process.stall(|| {
+                    singer.ask("publish canary.song tweet").ok();
+                    assert_eq!(listener.event().get("seq"), took.len() as u64 + 1, "a message was lost");
+                });
+                took.push(stall);
                 std::thread::park_timeout((Duration::from_secs(1) / RATE).saturating_sub(started.elapsed()));
             }
             listener.nothing_more();
@@ -50,7 +52,7 @@ impl Canary {
         let mut took = self.end().unwrap_or_else(|_| panic!("the canary failed"));
         took.sort_unstable();
         let worst = *took.last().expect("at least one message was sent");
-        assert!(worst < BOUND, "a message took {worst:?} during the attack");
+        assert!(worst < BOUND, "a message waited for {worst:?} of the hub's CPU time");
         Song { messages: took.len(), worst }
     }
 
@@ -68,7 +70,7 @@ impl Canary {
 pub struct Song {
     /// Messages delivered.
     pub messages: usize,
-    /// The highest latency.
+    /// The longest stall.
     pub worst: Duration,
 }
 

@@ -3,7 +3,7 @@
 use crate::wait;
 use rustix::process::{kill_process, Pid, Signal};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A process to watch. It need not be a child.
 #[derive(Debug, Clone, Copy)]
@@ -81,6 +81,15 @@ impl Process {
         let ticks: u64 =
             after.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
+    }
+
+    /// Runs `round_trip`, and returns how long this process kept it waiting: the CPU time used meanwhile, at most the elapsed time.
+    ///
+    /// Unlike latency, this excludes time in which the machine ran other programs. The resolution is one clock tick, usually 10 ms.
+    pub fn stall(self, round_trip: impl FnOnce()) -> Duration {
+        let (before, started) = (self.cpu_time(), Instant::now());
+        round_trip();
+        started.elapsed().min(self.cpu_time().saturating_sub(before))
     }
 
     /// Whether it exists and is not a zombie.

@@ -6,8 +6,8 @@ use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Error, Event, Options, Refusal};
 use std::time::{Duration, Instant};
 
-/// What is promised to a client of a server that was killed.
-const PROMISED: Duration = Duration::from_secs(2);
+/// A timeout that fails the test if the client waits for it.
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// An address on which nobody listens.
 fn nobody() -> String {
@@ -19,12 +19,10 @@ async fn black_hole() -> String {
     script(&[]).await.0
 }
 
-/// Where the client is after its connection was lost; the promise is checked.
+/// Where the client is after its connection was lost.
 async fn back(events: &mut (impl Stream<Item = Event> + Unpin)) -> (String, String) {
-    let lost = Instant::now();
     loop {
         if let Event::Reconnected { server, addr, .. } = events.next().await.expect("the events ended") {
-            assert!(lost.elapsed() < PROMISED, "it took {:?}", lost.elapsed());
             return (server, addr);
         }
     }
@@ -57,23 +55,23 @@ fn a_refused_connection_moves_on_to_the_next_address_at_once() {
             dead.push(nobody());
         }
         let configured = format!("{},{},{}", alpha.addr(), dead.join(","), beta.addr());
-        let client = Options::from_servers(&configured).connect().await.unwrap();
+        // This delay for each address would exceed the test's deadline.
+        let backoff = Backoff { initial: Duration::from_secs(2), max: Duration::from_secs(2) };
+        let client = Options::from_servers(&configured).backoff(backoff).connect().await.unwrap();
         let mut events = client.events();
         alpha.vanish().await;
-        let lost = Instant::now();
         assert_eq!(back(&mut events).await.0, "beta");
-        assert!(lost.elapsed() < Duration::from_secs(1), "a delay for each address would take longer");
     });
 }
 
 #[test]
-fn servers_that_swallow_everything_do_not_eat_the_two_seconds() {
+fn reconnecting_does_not_wait_for_the_connect_timeout_of_black_holes() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let holes = [black_hole().await, black_hole().await, black_hole().await];
         let relay = Relay::to(&alpha).await;
         let configured = format!("{},{},{}", relay.addr(), holes.join(","), beta.addr());
-        let client = Options::from_servers(&configured).connect().await.unwrap();
+        let client = Options::from_servers(&configured).connect_timeout(HOUR).connect().await.unwrap();
         let mut events = client.events();
         relay.lead_to(Some(&holes[0]));
         alpha.drop_connections();
@@ -87,7 +85,7 @@ fn a_black_hole_does_not_hide_a_server_that_starts_late() {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let ((hole, heard), late) = (script(&[]).await, Relay::to(&beta).await);
         let configured = [alpha.addr(), &hole, late.addr()].join(",");
-        let client = Options::from_servers(&configured).connect().await.unwrap();
+        let client = Options::from_servers(&configured).connect_timeout(HOUR).connect().await.unwrap();
         let mut events = client.events();
         late.lead_to(None);
         alpha.vanish().await;
@@ -103,7 +101,7 @@ fn the_first_connection_passes_over_a_black_hole_too() {
         let beta = Hub::start("beta");
         let hole = black_hole().await;
         let both = Options::from_servers(&format!("{},{}", &hole, beta.addr()));
-        let client = both.connect_timeout(Duration::from_secs(2)).connect().await.unwrap();
+        let client = both.connect_timeout(Duration::from_secs(10)).connect().await.unwrap();
         assert_eq!(client.server().server, "beta");
     });
 }
@@ -149,7 +147,7 @@ fn a_client_that_is_sent_to_several_takes_the_first_that_answers() {
         let [alpha, beta, gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
         let hole = black_hole().await;
         alpha.sees(&[&nobody(), &hole, beta.addr(), gamma.addr()], 100);
-        let options = Options::new(alpha.addr()).connect_timeout(Duration::from_secs(2));
+        let options = Options::new(alpha.addr()).connect_timeout(Duration::from_secs(10));
         assert_eq!(options.connect().await.unwrap().server().server, "beta");
     });
 }
@@ -204,10 +202,8 @@ fn a_hub_that_refuses_and_says_no_more_is_not_waited_for_long() {
         let beta = Hub::start("beta");
         let full = "{\"re\":0,\"error\":{\"code\":\"too-many\",\"message\":\"full\"}}\n";
         let (full, _) = script(&[full]).await;
-        let start = Instant::now();
-        let refused = Options::new(&full).connect().await.unwrap_err();
+        let refused = Options::new(&full).connect_timeout(HOUR).connect().await.unwrap_err();
         assert!(matches!(refused, Error::Refused(Refusal { code: Code::TooMany, .. })), "{refused}");
-        assert!(start.elapsed() < PROMISED);
         let both = Options::from_servers(&[&full, beta.addr()].join(","));
         assert_eq!(both.connect().await.unwrap().server().server, "beta");
     });

@@ -97,7 +97,14 @@ fn the_answer_to_a_request_that_was_given_up_is_passed_over() {
                 let late = connection.call::<_, u8>("later", &0).await.unwrap_err();
                 assert!(matches!(late, Error::Client(ClientError::Timeout { .. })), "{late}");
                 requests.next().await.unwrap().respond(0).await.unwrap();
-                assert_eq!(connection.call::<_, u8>("echo", &n).await.unwrap(), n);
+                // The short timeout applies to this request too.
+                let echoed = loop {
+                    match connection.call::<_, u8>("echo", &n).await {
+                        Err(Error::Client(ClientError::Timeout { .. })) => {}
+                        result => break result.unwrap(),
+                    }
+                };
+                assert_eq!(echoed, n);
             }
         }
     });

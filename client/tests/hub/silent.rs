@@ -25,7 +25,8 @@ fn a_hub_that_does_not_answer_costs_no_more_than_the_time_limits() {
         let relay = Relay::to(&hub).await;
         let both = Options::from_servers(&format!("{addr}, {}", relay.addr()));
         let client = both.command_timeout(short).connect().await.unwrap();
-        let _requests = client.serve("slow", "").await.unwrap();
+        let provider = crate::connect(&hub, "provider").await;
+        let _requests = provider.serve("slow", "").await.unwrap();
         assert!(matches!(client.request("slow", 1).await, Err(Error::Timeout { .. })));
         let mut events = client.events();
         relay.lead_to(None);
@@ -51,9 +52,9 @@ fn a_client_leaves_a_hub_that_hangs_for_another() {
     run(async {
         let (hangs, lives) = (Relay::to(&Hub::start("alpha")).await, Hub::start("beta"));
         let both = Options::from_servers(&format!("{},{}", hangs.addr(), lives.addr()));
-        let client = both.dead_after(Duration::from_millis(250)).connect().await.unwrap();
-        hangs.fall_silent();
+        let client = both.dead_after(Duration::from_secs(2)).connect().await.unwrap();
         let mut events = client.events();
+        hangs.fall_silent();
         let disconnected = events.next().await.unwrap();
         assert!(matches!(&disconnected, Event::Disconnected { why } if why.contains("no sign of life")));
         let reconnected = events.next().await.unwrap();

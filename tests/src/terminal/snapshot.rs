@@ -4,8 +4,6 @@ use super::{normalise, Terminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a screen may take to match. It is shorter than the usual limit, because most differences are permanent.
-const LIMIT: Duration = Duration::from_secs(5);
 /// How long the screen must be unchanged before it is stored.
 const QUIET: Duration = Duration::from_millis(300);
 /// The environment variable that updates the stored screens.
@@ -27,7 +25,7 @@ pub fn assert_screen(terminal: &Terminal, name: &str) {
     let kept = std::fs::read_to_string(&path)
         .unwrap_or_else(|e| panic!("{}: {e}; {UPDATE}=1 creates it", path.display()));
     let same = |screen: &vt100::Screen| (normalise(&whole(screen)) == kept).then_some(());
-    if terminal.waits_within(LIMIT, same).is_none() {
+    if terminal.waits_within(crate::wait::PATIENCE, same).is_none() {
         let now = normalise(&terminal.screen());
         panic!("{}", difference(name, &kept, &now));
     }

@@ -2,15 +2,12 @@
 
 use crate::{message, told, took};
 use hubbub_tests::cluster::{view, wait_one_hub, NAMES};
+use hubbub_tests::wait::PATIENCE;
 use hubbub_tests::{hub, port, Cluster, Encoding, Nobody};
-use std::time::Duration;
-
-/// Becoming one hub takes less than two seconds; this is for machines that have much else to do.
-const JOINING: Duration = Duration::from_secs(5);
 
 fn servers_with_nothing_but_names_become_one_hub(count: usize) {
     let cluster = Cluster::start(count);
-    took(&format!("{count} servers are one hub after"), cluster.wait_joined_within(JOINING));
+    took(&format!("{count} servers are one hub after"), cluster.wait_joined_within(PATIENCE));
     for (at, hub) in cluster.hubs().iter().enumerate() {
         let mut client = hub.client(Encoding::Json);
         let servers = client.ask("servers").json()["servers"].clone();
@@ -71,7 +68,7 @@ fn servers_of_different_run_folders_are_joined_by_an_address() {
     let beta = hub::builder().name("beta").args(join(&alpha)).start();
     // It is told of one server, which tells it of the other.
     let gamma = hub::builder().name("gamma").args(join(&beta)).start();
-    took("joined by address after", wait_one_hub(&[&alpha, &beta, &gamma], JOINING));
+    took("joined by address after", wait_one_hub(&[&alpha, &beta, &gamma], PATIENCE));
 }
 
 #[test]
@@ -79,15 +76,15 @@ fn who_joins_need_not_be_the_later_one() {
     let free = port::reserve();
     let alpha = hub::builder().name("alpha").args(["--join", &free.to_string()]).start();
     let beta = hub::builder().name("beta").peer_listen(free).start();
-    took("found after", wait_one_hub(&[&alpha, &beta], Duration::from_secs(15)));
+    took("found after", wait_one_hub(&[&alpha, &beta], PATIENCE));
 }
 
 #[test]
 fn clusters_of_different_names_are_kept_apart() {
     let cluster = Cluster::with(4, |at, b| b.args(["--cluster", if at % 2 == 0 { "blue" } else { "red" }]));
     let even = [cluster.hub(0), cluster.hub(2)];
-    wait_one_hub(&even, JOINING);
-    wait_one_hub(&[cluster.hub(1), cluster.hub(3)], JOINING);
+    wait_one_hub(&even, PATIENCE);
+    wait_one_hub(&[cluster.hub(1), cluster.hub(3)], PATIENCE);
     // Not even when it is told to.
     let join = cluster.hub(0).peer_addr().to_string();
     let stray = hub::builder().name("stray").args(["--cluster", "red", "--join", &join]).start();
@@ -96,8 +93,8 @@ fn clusters_of_different_names_are_kept_apart() {
     for hub in cluster.hubs() {
         hub.client(Encoding::Json).ask("publish ops hello").ok();
     }
-    wait_one_hub(&[&stray], JOINING);
-    wait_one_hub(&even, JOINING);
+    wait_one_hub(&[&stray], PATIENCE);
+    wait_one_hub(&even, PATIENCE);
     listener.nothing_more();
     assert_eq!(view(&mut listener).others, [""; 0], "nobody of the other cluster is even known");
 }
@@ -109,7 +106,7 @@ fn the_second_of_two_servers_of_a_name_in_a_run_folder_does_not_start() {
     assert!(second.starts_with("exit status: 1\n"), "{second}");
     let wanted = ["the name Alpha is taken", "--name", &cluster.hub(0).process().0.to_string()];
     assert!(wanted.iter().all(|part| second.contains(part)), "{second}");
-    wait_one_hub(&[cluster.hub(0)], JOINING);
+    wait_one_hub(&[cluster.hub(0)], PATIENCE);
 }
 
 #[test]
@@ -154,7 +151,7 @@ fn a_server_serves_alone_while_nobody_answers_where_it_was_told_to_look() {
     let name = "no-such-host.invalid:7412";
     let builder = hub::builder().args(["--join", &nobody.addr().to_string(), "--join", name]).name("alpha");
     let alpha = builder.env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster").start();
-    wait_one_hub(&[&alpha], JOINING);
+    wait_one_hub(&[&alpha], PATIENCE);
     alpha.logged("cannot resolve");
     alpha.logged("no server of this cluster has answered there yet");
 }

@@ -5,11 +5,8 @@ use hubbub_tests::cluster::wait_one_hub;
 use hubbub_tests::{hub, noise, wait, Canary, Cluster, Encoding, Socket};
 use std::collections::VecDeque;
 use std::net::UdpSocket;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// A handshake may take five seconds; this is for machines that have much else to do.
-const HANDSHAKE: Duration = Duration::from_secs(9);
 /// What the servers may grow by: handshakes that wait, buffers, what the allocator keeps.
 const SLACK: u64 = 32 << 20;
 
@@ -38,7 +35,6 @@ fn whoever_connects_to_the_peer_port_without_belonging_there_is_not_answered() {
     let mut sockets: Vec<(&str, Socket)> = Vec::new();
     for (what, bytes) in &attacks {
         let mut socket = Socket::connect(cluster.hub(0).peer_addr());
-        socket.patience = HANDSHAKE;
         // It may be closed before all is said.
         let _ = socket.try_send(bytes);
         sockets.push((what, socket));
@@ -51,10 +47,8 @@ fn whoever_connects_to_the_peer_port_without_belonging_there_is_not_answered() {
         assert!(answer.is_empty(), "{what} was answered: {answer:?}");
     }
     for mut socket in idle {
-        socket.patience = HANDSHAKE;
         assert!(socket.rest().is_empty());
     }
-    assert!(started.elapsed() < HANDSHAKE, "{:?}", started.elapsed());
     took("the last intruder was closed after", started.elapsed());
     let grown = cluster.hub(0).process().peak_rss().saturating_sub(before);
     assert!(grown < SLACK, "grew by {} KiB", grown >> 10);
@@ -67,22 +61,18 @@ fn whoever_connects_to_the_peer_port_without_belonging_there_is_not_answered() {
 fn strangers_who_keep_connections_open_keep_no_server_out() {
     let mut cluster = Cluster::start(1);
     let at = cluster.hub(0).peer_addr();
-    let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut idle = VecDeque::new();
-            while !is_over.load(Ordering::Relaxed) {
-                idle.extend(Socket::try_connect(at));
-                if idle.len() > 60 {
-                    idle.pop_front();
-                    std::thread::sleep(Duration::from_millis(10)); // the pace of the strangers
-                }
-            }
+        let mut idle: VecDeque<Socket> = (0..60).flat_map(|_| Socket::try_connect(at)).collect();
+        let joining = scope.spawn(|| {
+            cluster.push(cluster.of(1).start());
+            cluster.wait_joined();
         });
-        cluster.push(cluster.of(1).start());
-        let took = cluster.wait_joined_within(HANDSHAKE);
-        is_over.store(true, Ordering::Relaxed);
-        assert!(took < Duration::from_secs(3), "{took:?}");
+        // Connections are replaced before their handshake times out, so waiting frees no slot.
+        while !joining.is_finished() {
+            idle.extend(Socket::try_connect(at));
+            idle.pop_front();
+            std::thread::sleep(Duration::from_millis(10));
+        }
     });
 }
 

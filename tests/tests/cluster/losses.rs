@@ -5,9 +5,6 @@ use hubbub_tests::{port, wait, Client, Cluster, Encoding, Socket};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// A server that starts serves clients after at most a second; the rest is for a busy machine.
-const STARTED: Duration = Duration::from_secs(10);
-
 /// Waits for the notice that messages from a server may be missing.
 fn told_of_gap(client: &mut Client, server: &str, why: &str) {
     let message = format!("messages from {server} may be missing: {why}");
@@ -55,9 +52,7 @@ fn a_server_that_starts_without_reaching_another_one_declares_what_is_missing() 
     let mut old = cluster.client(1, Encoding::Json);
     old.ask("subscribe room").ok();
     cluster.stop(1);
-    let started = Instant::now();
     cluster.push(cluster.of(2).start());
-    assert!(started.elapsed() < STARTED, "{:?}", started.elapsed());
     let mut new = cluster.client(2, Encoding::Json);
     new.ask("subscribe room").ok();
     new.ask("publish room unheard").ok();

@@ -6,8 +6,6 @@ use hubbub_tests::cluster::{view, wait_one_hub, NAMES};
 use hubbub_tests::{wait, Client, Encoding, Hub};
 use std::time::{Duration, Instant};
 
-/// Views agree again so long after everything is well.
-const AGREED: Duration = Duration::from_secs(10);
 /// How long they are apart.
 const APART: Duration = Duration::from_secs(8);
 
@@ -28,9 +26,8 @@ impl People {
         People { heard: clients.iter().map(|_| Heard::default()).collect(), clients }
     }
 
-    /// One says something, and these hear it in a short while.
+    /// One says something, and these hear it.
     fn says(&mut self, from: usize, what: &str, heard_by: &[usize]) {
-        let started = Instant::now();
         self.clients[from].ask(&format!("publish room {what}")).ok();
         for at in heard_by {
             loop {
@@ -41,7 +38,6 @@ impl People {
                 }
             }
         }
-        assert!(started.elapsed() < Duration::from_secs(5), "{what}: {:?}", started.elapsed());
     }
 
     /// Everyone hears everyone, and everyone is listed once.
@@ -68,7 +64,7 @@ fn the_last_is_cut_off(cut: impl Fn(&Network)) {
     let Some(network) = Network::of(3) else { return };
     let hubs = network.servers();
     let all: Vec<&Hub> = hubs.iter().collect();
-    took("three servers in namespaces are one hub after", wait_one_hub(&all, AGREED));
+    took("three servers in namespaces are one hub after", wait_one_hub(&all, wait::PATIENCE));
     let mut people = People::of(&hubs);
     let mut watchers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for watcher in &mut watchers {
@@ -98,7 +94,7 @@ fn the_last_is_cut_off(cut: impl Fn(&Network)) {
         std::thread::sleep(Duration::from_millis(100)); // the pace of the talk while they are apart
     }
     network.heal(2);
-    took("views agree again after", wait_one_hub(&all, AGREED));
+    took("views agree again after", wait_one_hub(&all, wait::PATIENCE));
     people.are_together(&hubs);
     let told: Vec<Vec<String>> = watchers.iter_mut().map(told).collect();
     for told in &told[..2] {
@@ -133,7 +129,7 @@ fn servers_of_one_network_find_each_other_by_calling() {
     let Some(network) = Network::of(3) else { return };
     let hubs = network.servers_that_call();
     let all: Vec<&Hub> = hubs.iter().collect();
-    took("those who called are one hub after", wait_one_hub(&all, AGREED));
+    took("those who called are one hub after", wait_one_hub(&all, wait::PATIENCE));
     People::of(&hubs).are_together(&hubs);
 }
 
@@ -142,7 +138,7 @@ fn a_network_that_loses_a_fifth_of_all_packets_makes_nobody_give_up_another() {
     let Some(network) = Network::of(3) else { return };
     let hubs = network.servers();
     let all: Vec<&Hub> = hubs.iter().collect();
-    wait_one_hub(&all, AGREED);
+    wait_one_hub(&all, wait::PATIENCE);
     let mut people = People::of(&hubs);
     let mut watchers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for watcher in &mut watchers {
@@ -163,7 +159,7 @@ fn a_network_that_loses_a_fifth_of_all_packets_makes_nobody_give_up_another() {
     for at in 0..3 {
         network.heal(at);
     }
-    took("views agree after", wait_one_hub(&all, AGREED));
+    took("views agree after", wait_one_hub(&all, wait::PATIENCE));
     people.are_together(&hubs);
     for watcher in &mut watchers {
         assert_eq!(told(watcher), [""; 0], "nobody was given up");

@@ -98,21 +98,41 @@ fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> Acked {
 /// What one subscriber was told.
 #[derive(Default)]
 struct Received {
-    messages: HashMap<(String, u64), Instant>,
+    messages: BTreeMap<(String, u64), Instant>,
     /// By origin.
     gaps: BTreeMap<String, u64>,
     /// From losing a connection to having one again.
     away: Vec<(Instant, Instant)>,
 }
 
-fn receive(items: &Items<Delivery>) -> Received {
+impl Received {
+    /// Returns whether the connection was lost between the neighbours of a missing message, near its acknowledgement.
+    fn was_away(&self, origin: &str, seq: u64, acked: Instant) -> bool {
+        // The first and last messages of an origin have only one neighbour, so order alone would excuse too much.
+        const MARGIN: Duration = Duration::from_secs(3);
+        let key = |seq| (origin.to_owned(), seq);
+        let previous = self.messages.range(key(0)..key(seq)).next_back();
+        let next = self.messages.range(key(seq)..key(u64::MAX)).next();
+        self.away.iter().any(|(from, to)| {
+            previous.is_none_or(|(_, at)| at <= to)
+                && next.is_none_or(|(_, at)| at >= from)
+                && acked + MARGIN >= *from
+                && acked <= *to + MARGIN
+        })
+    }
+}
+
+/// Reads until the `end` message of each publisher.
+fn receive(items: &Items<Delivery>, mut publishers: usize) -> Received {
     let mut received = Received::default();
     let mut lost = None;
-    for (at, delivery) in items.so_far() {
+    while publishers > 0 {
+        let (at, delivery) = items.next();
         match delivery {
             Delivery::Message(message) => {
                 let before = received.messages.insert((message.origin.clone(), message.seq), at);
                 assert!(before.is_none(), "twice: {} {}", message.origin, message.seq);
+                publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
             Delivery::Disconnected => lost = Some(at),
@@ -125,8 +145,6 @@ fn receive(items: &Items<Delivery>) -> Received {
 
 #[test]
 fn three_servers_restart_one_after_the_other_and_nothing_is_lost_in_silence() {
-    // A message and what it passes may be some way apart in time.
-    const AROUND: Duration = Duration::from_millis(200);
     let mut cluster = Cluster::joined(3);
     let publishers: Vec<Member> = (0..3).map(|at| member(&cluster.addrs(at), &format!("pub{at}"))).collect();
     let subscribers: Vec<Member> = (0..3).map(|at| member(&cluster.addrs(at), &format!("sub{at}"))).collect();
@@ -155,16 +173,14 @@ fn three_servers_restart_one_after_the_other_and_nothing_is_lost_in_silence() {
         running.into_iter().flat_map(|running| running.join().unwrap()).collect()
     });
     // The last words: whoever has heard them has heard what came before.
-    wait::until("everyone to be subscribed", || {
-        let said = block_on(publishers[0].client.publish("flow", "check"));
-        said.is_ok_and(|said| said.subscribers == 3).then_some(())
-    });
-    let mut received: Vec<Received> = Vec::new();
     for publisher in &publishers {
+        wait::until("everyone to be subscribed", || {
+            let said = block_on(publisher.client.publish("flow", "check"));
+            said.is_ok_and(|said| said.subscribers == 3).then_some(())
+        });
         block_on(publisher.client.publish("flow", "end")).unwrap();
     }
-    std::thread::sleep(AROUND); // so that what comes late is seen, and what comes twice
-    streams.iter().for_each(|stream| received.push(receive(stream)));
+    let received: Vec<Received> = streams.iter().map(|stream| receive(stream, publishers.len())).collect();
     let origins: std::collections::BTreeSet<&str> = acked.keys().map(|(origin, _)| origin.as_str()).collect();
     println!("{} messages of {} runs were acknowledged", acked.len(), origins.len());
     assert!(acked.len() >= 2_400, "{}", acked.len());
@@ -175,8 +191,7 @@ fn three_servers_restart_one_after_the_other_and_nothing_is_lost_in_silence() {
             if received.messages.contains_key(&(origin.clone(), *seq)) {
                 continue;
             }
-            let is_away = |(from, to): &(Instant, Instant)| *when + AROUND >= *from && *when <= *to + AROUND;
-            match received.away.iter().any(is_away) {
+            match received.was_away(origin, *seq, *when) {
                 true => excused += 1,
                 false => unexplained.entry(origin).or_default().push(*seq),
             }

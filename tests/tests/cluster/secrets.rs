@@ -5,7 +5,6 @@ use hubbub_tests::cluster::wait_one_hub;
 use hubbub_tests::{hub, wait, Cluster, Encoding};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 const OLD: &str = "the old secret of this cluster";
 const NEW: &str = "the new secret of this cluster";
@@ -72,7 +71,7 @@ fn a_secret_is_replaced_step_by_step_and_the_servers_are_never_apart() {
             write_secrets(path, secrets);
             cluster.terminate(at);
             cluster.restart(at);
-            cluster.wait_joined_within(Duration::from_secs(10));
+            cluster.wait_joined();
             let name = hubbub_tests::cluster::NAMES[at];
             let wanted = [format!("$sys.server.left {name}"), format!("$sys.server.joined {name}")];
             assert_eq!(told(&mut watcher), wanted, "nobody else was ever away");

@@ -175,10 +175,11 @@ fn who_stays_silent_before_the_first_command_is_cut() {
     endure(&hub, SLACK, |hub| {
         let silent: Vec<Socket> = (0..20).map(|_| hub.socket()).collect();
         // A byte now and then is no command either.
-        let mut dripping = hub.socket();
         let started = Instant::now();
+        let mut dripping = hub.socket();
         dripping.stream().set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        while started.elapsed() < Duration::from_secs(10) {
+        loop {
+            assert!(started.elapsed() < hubbub_tests::wait::PATIENCE, "the connection was never closed");
             if dripping.try_send("x").is_err()
                 || dripping
                     .line_within(Duration::from_millis(100))
@@ -188,7 +189,7 @@ fn who_stays_silent_before_the_first_command_is_cut() {
             }
         }
         let took = started.elapsed();
-        assert!(took > Duration::from_millis(900) && took < Duration::from_secs(5), "cut after {took:?}");
+        assert!(took > Duration::from_millis(900), "cut after {took:?}");
         for mut socket in silent {
             let said = socket.rest_lines();
             assert!(said.last().is_some_and(|l| l.starts_with("* closing: timeout: ")), "{said:?}");

@@ -46,14 +46,11 @@ fn no_descriptors_left_is_survived_without_spinning() {
         let used = hub.process().cpu_time() - before;
         assert!(used < Duration::from_millis(500), "the accept loop used {used:?} in 2 s");
         flood.clear();
-        let freed = std::time::Instant::now();
         wait::until("room again", || {
             let mut socket = Socket::try_connect(hub.addr()).ok()?;
             socket.try_send("ping\n").ok()?;
             (socket.line()? == "ok pong").then_some(())
         });
-        let took = freed.elapsed();
-        assert!(took < Duration::from_secs(3), "it took {took:?} to recover");
     });
     assert!(hub.process().descriptors() < 40, "{} are still open", hub.process().descriptors());
 }

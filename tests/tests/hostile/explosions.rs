@@ -4,7 +4,7 @@
 use crate::{endure, many_descriptors, SLACK};
 use hubbub_tests::{hub, wait, Client, Encoding, Hub};
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[test]
 fn a_hundred_thousand_wildcard_subscriptions_slow_nobody_down() {
@@ -20,12 +20,12 @@ fn a_hundred_thousand_wildcard_subscriptions_slow_nobody_down() {
             clients.push(client);
         }
         let mut writer = hub.client(Encoding::Json);
-        let started = Instant::now();
+        let before = hub.process().cpu_time();
         for n in 0..200 {
             assert_eq!(writer.ask(&format!("publish a.c7.b.n{n}.x hi")).json()["subscribers"], 1);
         }
-        let each = started.elapsed() / 200;
-        assert!(each < Duration::from_millis(50), "a publish took {each:?}");
+        let each = (hub.process().cpu_time() - before) / 200;
+        assert!(each < Duration::from_millis(50), "a publish took {each:?} of CPU time");
         assert_eq!(clients[7].events_so_far().len(), 200);
         for mut client in clients {
             client.ask("close").ok();

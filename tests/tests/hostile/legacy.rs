@@ -3,7 +3,6 @@
 
 use crate::{endure, SLACK};
 use hubbub_tests::{hub, noise, wait, Hub, Socket};
-use std::time::{Duration, Instant};
 
 const SYSTEMS: [&str; 3] = ["blob", "fleet", "points"];
 
@@ -61,12 +60,8 @@ fn who_drips_into_a_door_is_closed_in_time_all_the_same() {
     let hub = with_legacy(&["--idle-timeout", "2s"]);
     endure(&hub, SLACK, |hub| {
         let mut drip = hub.legacy("blob");
-        let began = Instant::now();
         // A byte now and then, and never a whole request.
-        while drip.try_send("[").is_ok() && began.elapsed() < Duration::from_secs(20) {
-            std::thread::park_timeout(Duration::from_millis(50));
-        }
-        assert!(began.elapsed() < Duration::from_secs(10), "it was served for {:?}", began.elapsed());
+        wait::until("the connection to be closed", || drip.try_send("[").err());
         assert_eq!(hub.legacy("points").rest().len(), 81);
     });
 }

@@ -61,9 +61,9 @@ fn a_reader_without_progress_is_cut_after_the_time_limit() {
         for _ in 0..120 {
             writer.ask(&format!("publish flood {load}")).ok();
         }
-        let started = Instant::now();
         wait::until("the slow consumer to be cut", || (hub.stat("slow_consumers") == 1).then_some(()));
-        assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
+        let closed = writer.ask("clients closed").json().to_string();
+        assert!(closed.contains(" 1 s"), "the reason names the configured timeout: {closed}");
         drop(slow);
     });
 }

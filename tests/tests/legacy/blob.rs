@@ -118,7 +118,7 @@ fn one_that_closes_before_its_answer_ends_the_work_on_it() {
     gone.iter_mut().for_each(|socket| socket.send(framed(HEAVY)));
     wait::until("the requests to wait", || (hub.stat("requests_open") > 150).then_some(()));
     drop(gone);
-    let nothing = wait::within(Duration::from_secs(10), || (hub.stat("requests_open") == 0).then_some(()));
+    let nothing = wait::within(wait::PATIENCE, || (hub.stat("requests_open") == 0).then_some(()));
     assert!(nothing.is_some(), "{} are still worked on", hub.stat("requests_open"));
 }
 

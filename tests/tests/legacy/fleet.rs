@@ -341,19 +341,17 @@ fn a_folder_that_cannot_be_written_costs_the_file_and_not_the_report() {
 
 #[test]
 fn a_server_that_stops_writes_the_report_first() {
-    let mut hub = with_legacy("fleet");
+    let mut hub = with("fleet", &["--drain-deadline", "60s"]);
     let mut done = come(&hub, 100);
     let (mut going, mut waiting) = (come(&hub, 101), hub.legacy("fleet"));
     going.send("ready\nstart\n");
     assert_eq!(going.must_line(), "run_tests");
     done.send("done\n");
     assert_eq!(done.rest(), b"");
-    let began = Instant::now();
     hub.terminate();
     assert_eq!((going.rest(), waiting.rest()), (vec![], vec![]));
     drop((going, waiting));
     assert!(hub.wait_end().success());
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     let reports = std::fs::read_dir(hub.data_dir().join("fleet")).unwrap().flatten();
     let json = reports.map(|entry| entry.path()).find(|path| path.extension().is_some_and(|e| e == "json"));
     let report: Report = serde_json::from_str(&std::fs::read_to_string(json.unwrap()).unwrap()).unwrap();

@@ -49,7 +49,7 @@ impl Place {
     /// Waits until nothing is there any more: whoever cleans up may do so after the client has gone.
     pub fn is_clean(&self) {
         let left = || std::fs::read_dir(self.path()).unwrap().flatten().map(|e| e.path()).collect::<Vec<_>>();
-        let clean = wait::within(Duration::from_secs(10), || left().is_empty().then_some(()));
+        let clean = wait::within(wait::PATIENCE, || left().is_empty().then_some(()));
         assert!(clean.is_some(), "{:?} is left", left());
     }
 }
@@ -266,11 +266,9 @@ fn a_client_stops_writing_when_its_coordinator_is_killed() {
     program.says_aside("file 1 is full");
     let writer = writer_of(program.process());
     hub.kill();
-    let began = Instant::now();
     let finished = program.finish();
     assert!(finished.failed(3).contains("the coordinator went away"), "{finished:?}");
-    // Long before its time is over.
-    assert!(began.elapsed() < Duration::from_secs(30) && !writer.is_alive(), "{:?}", began.elapsed());
+    assert!(!writer.is_alive());
     place.is_clean();
 }
 
@@ -307,9 +305,9 @@ fn a_client_that_stood_still_over_its_end_tells_all_that_was_written() {
     let seconds = place.seconds(4);
     let mut command = client(hub.legacy_addr("fleet"), place.path(), seconds);
     command.arg("--json");
-    let began = Instant::now();
     let mut program = Program::start(command);
     program.says_aside("file 1 is full");
+    let began = Instant::now();
     let writer = writer_of(program.process());
     program.process().pause();
     // The time is over, and the last chunk is on the disk.

@@ -70,14 +70,14 @@ fn what_nobody_can_do_goes_to_the_dead(encoding: Encoding) {
     let mut watcher = hub.client(Encoding::Json);
     watcher.ask("subscribe $dead.workers").ok();
     let mut member = hub.client(encoding);
-    member.ask("subscribe jobs group=workers ack=on attempts=2 wait=50ms").ok();
+    member.ask("subscribe jobs group=workers ack=on attempts=2 wait=3s").ok();
     hub.named(encoding, "bob").ask("publish jobs impossible").ok();
     let (delivery, _, _) = next(&mut member);
     member.ask(&format!("nack {delivery} 10ms")).ok();
     assert_eq!(next(&mut member).1, 2);
     let dead = watcher.event();
     assert_eq!((dead.get("from"), dead.get("data")), (&json!("bob"), &json!("impossible")));
-    let headers = json!({"channel": "jobs", "attempts": "2", "reason": "not answered within 0.05 s"});
+    let headers = json!({"channel": "jobs", "attempts": "2", "reason": "not answered within 3 s"});
     assert_eq!(dead.get("headers"), &headers);
     member.nothing_more();
 }

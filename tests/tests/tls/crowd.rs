@@ -93,9 +93,20 @@ fn client_hello(hub: &Hub) -> Vec<u8> {
 }
 
 #[test]
-fn unfinished_handshakes_end_and_delay_nobody() {
+fn unfinished_handshakes_time_out() {
+    let hub = encrypted(["--idle-timeout", "1s"]);
+    let hello = client_hello(&hub);
+    for length in [hello.len(), hello.len() / 2] {
+        let mut socket = hub.socket();
+        socket.send(&hello[..length]);
+        socket.rest();
+    }
+}
+
+#[test]
+fn unfinished_handshakes_are_cheap() {
     const MANY: usize = 400;
-    let hub = encrypted(["--idle-timeout", "2s"]);
+    let hub = encrypted(["--idle-timeout", "60s"]);
     let hello = client_hello(&hub);
     let canary = Canary::start(&hub);
     let before = hub.process().rss();
@@ -110,8 +121,8 @@ fn unfinished_handshakes_end_and_delay_nobody() {
     wait::until("all to be there", || (hub.stat("clients") >= MANY as u64).then_some(()));
     let each = hub.process().rss().saturating_sub(before) / MANY as u64;
     assert!(each < 64 << 10, "each holds {each} bytes");
-    wait::until("all to be closed", || (hub.stat("clients") <= 4).then_some(()));
     drop(sockets);
+    wait::until("all to be closed", || (hub.stat("clients") <= 4).then_some(()));
     canary.unharmed();
 }
 

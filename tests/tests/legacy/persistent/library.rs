@@ -43,7 +43,7 @@ fn typed_requests_are_answered() {
 
 #[test]
 fn pings_keep_a_connection_beyond_the_servers_limit() {
-    let hub = Hub::with(["--persistent-timeout", "1s"]);
+    let hub = Hub::with(["--persistent-timeout", "3s"]);
     block_on(async {
         let mut kept = Vec::new();
         for form in FORMS {

@@ -178,17 +178,18 @@ fn a_length_and_its_message_may_come_in_two_writes_without_a_stall() {
         let mut talk = Talk::open(&hub, form);
         talk.socket.stream().set_nodelay(false).unwrap();
         let ask = frame(form.request("Echo", "7").as_bytes());
-        let mut times: Vec<Duration> = (0..60)
-            .map(|_| {
-                let since = Instant::now();
-                talk.socket.send(&ask[..4]);
-                talk.socket.send(&ask[4..]);
-                talk.hears(&form.bare_answer("Echo", "7"));
-                since.elapsed()
-            })
-            .collect();
-        times.sort_unstable();
-        assert!(times[30] < Duration::from_millis(40), "{times:?}");
+        let mut round_trip = || {
+            let since = Instant::now();
+            talk.socket.send(&ask[..4]);
+            talk.socket.send(&ask[4..]);
+            talk.hears(&form.bare_answer("Echo", "7"));
+            since.elapsed()
+        };
+        // Linux acknowledges the first segments at once. After those, the defect delays every round trip; load only some.
+        for _ in 0..30 {
+            round_trip();
+        }
+        assert!((0..300).any(|_| round_trip() < Duration::from_millis(30)), "every round trip stalled");
     }
 }
 

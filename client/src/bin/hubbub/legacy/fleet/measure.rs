@@ -92,11 +92,14 @@ mod tests {
     #[test]
     fn this_process_takes_something() {
         let mut own = Measured::begin(std::process::id()).unwrap();
-        let until = Instant::now() + Duration::from_millis(60);
-        while Instant::now() < until {}
+        let started = Instant::now();
+        // Spin for CPU ticks: a busy machine may grant none in a fixed time.
+        while read(own.pid).unwrap().0 < own.began + 6 {
+            assert!(started.elapsed() < Duration::from_secs(60), "the CPU time does not advance");
+        }
         let sample = own.sample().unwrap();
         assert!(sample.cpu > 0.0 && sample.memory > 0.0 && sample.memory < 100.0, "{sample:?}");
-        let whole = own.whole_cpu(Duration::from_millis(60)).unwrap();
+        let whole = own.whole_cpu(Duration::from_millis(10)).unwrap();
         assert!(whole >= sample.cpu / 2.0, "{whole} {sample:?}");
         assert!(Measured::begin(u32::MAX).is_err());
     }
