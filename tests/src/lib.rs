@@ -25,6 +25,7 @@ pub mod terminal;
 pub mod transcript;
 pub mod wait;
 pub mod wire;
+pub mod workloads;
 
 pub use canary::Canary;
 pub use client::{Client, Event, Reply};

@@ -113,3 +113,14 @@ impl Process {
         number.unwrap_or_else(|| panic!("no {key} for {}; has it ended?", self.0))
     }
 }
+
+/// Lets this process, and the hubs that it starts, hold many connections.
+pub fn many_descriptors() {
+    use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+    let limit = getrlimit(Resource::Nofile);
+    let most = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
+    if limit.current.is_some_and(|now| now < most) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum: limit.maximum })
+            .expect("the soft limit can be raised");
+    }
+}

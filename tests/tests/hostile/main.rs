@@ -11,13 +11,14 @@ mod computing;
 mod connections;
 mod descriptors;
 mod explosions;
-mod largest;
 mod legacy;
 mod logins;
 mod memory;
 mod pauses;
 mod readers;
+mod stalls;
 
+use hubbub_tests::process::many_descriptors;
 use hubbub_tests::{wait, Canary, Hub};
 
 /// What the hub may grow by in an attack whose own bound is smaller: buffers, tables, and what the
@@ -40,14 +41,4 @@ fn endure<T>(hub: &Hub, bound: u64, attack: impl FnOnce(&Hub) -> T) -> T {
         (newcomer.line()? == "ok pong").then_some(())
     });
     result
-}
-
-/// Lets this process, and the hubs that it starts, hold many connections.
-fn many_descriptors() {
-    use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
-    let limit = getrlimit(Resource::Nofile);
-    let most = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
-    if limit.current.is_some_and(|now| now < most) {
-        setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum: limit.maximum }).unwrap();
-    }
 }

@@ -1,85 +1,24 @@
-//! Every operation at its largest, beside a client that only sends `ping`. Whatever others do, it is answered soon.
-//! The bound of the documentation holds for release builds: `cargo test --release -p hubbub-tests --test hostile
-//! largest -- --nocapture` prints the longest answer beside each attack.
+//! The operations of the native protocol at their largest.
 
-use crate::many_descriptors;
-use hubbub_tests::{hub, wait, Client, Encoding, Hub, Socket};
+use super::{drain, Measure, Workload, BULK_LIMIT, LIMIT};
+use crate::{wait, Client, Encoding, Hub, Socket};
 use serde_json::json;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
-/// The longest that a ping may take. Debug builds on busy machines get more.
-const BOUND: Duration = Duration::from_millis(if cfg!(debug_assertions) { 2_000 } else { 100 });
-/// The same beside the largest messages to a thousand subscribers.
-const BOUND_OF_BULK: Duration = BOUND.saturating_mul(3);
-
-/// Pings while a closure runs.
-type Measure<'a> = &'a dyn Fn(&mut dyn FnMut());
-
-/// An attack: its name, how long a ping may take beside it, what it needs, and what it does.
-struct Attack {
-    name: &'static str,
-    bound: Duration,
-    run: fn(&Hub, Measure<'_>),
-}
-
-const ATTACKS: &[Attack] = &[
-    Attack { name: "a new name, in 500 channels that 500 patterns cover", bound: BOUND, run: names },
-    Attack { name: "channels, 10,000 of them, with 4,000 clients on >", bound: BOUND, run: channels },
-    Attack { name: "channels and who, with 1,000 patterns of 100 clients", bound: BOUND, run: patterns },
-    Attack { name: "services, 100,000 of them", bound: BOUND, run: services },
-    Attack { name: "clients closed, with the longest pattern", bound: BOUND, run: closed },
-    Attack { name: "64 KiB of publishes to groups and patterns of 100 clients", bound: BOUND, run: groups },
-    Attack { name: "a provider leaves with all requests of 30 clients", bound: BOUND, run: provider },
-    Attack { name: "a megabyte to 1,000 subscribers", bound: BOUND_OF_BULK, run: bulk },
-    Attack { name: "a megabyte to 256 groups, all of it escaped for text", bound: BOUND, run: escapes },
-    Attack { name: "commands of a megabyte", bound: BOUND, run: long_commands },
-    Attack { name: "300 clients that subscribe to 1,000 patterns, and leave", bound: BOUND, run: leaving },
-    Attack { name: "new channels without end", bound: BOUND, run: new_channels },
+pub(super) const WORKLOADS: &[Workload] = &[
+    Workload { name: "a new name, in 500 channels that 500 patterns cover", limit: LIMIT, run: names },
+    Workload { name: "channels, 10,000 of them, with 4,000 clients on >", limit: LIMIT, run: channels },
+    Workload { name: "channels and who, with 1,000 patterns of 100 clients", limit: LIMIT, run: patterns },
+    Workload { name: "services, 100,000 of them", limit: LIMIT, run: services },
+    Workload { name: "clients closed, with the longest pattern", limit: LIMIT, run: closed },
+    Workload { name: "64 KiB of publishes to groups and patterns of 100 clients", limit: LIMIT, run: groups },
+    Workload { name: "a provider leaves with all requests of 30 clients", limit: LIMIT, run: provider },
+    Workload { name: "a megabyte to 1,000 subscribers", limit: BULK_LIMIT, run: bulk },
+    Workload { name: "a megabyte to 256 groups, all of it escaped for text", limit: LIMIT, run: escapes },
+    Workload { name: "commands of a megabyte", limit: LIMIT, run: long_commands },
+    Workload { name: "300 clients that subscribe to 1,000 patterns, and leave", limit: LIMIT, run: leaving },
+    Workload { name: "new channels without end", limit: LIMIT, run: new_channels },
+    Workload { name: "heavy requests on every worker", limit: LIMIT, run: heavy_requests },
 ];
-
-#[test]
-fn a_ping_is_answered_soon_beside_every_operation_at_its_largest() {
-    many_descriptors();
-    let only = std::env::var("ONLY").unwrap_or_default();
-    let mut late = Vec::new();
-    for Attack { name, bound, run } in ATTACKS.iter().filter(|attack| attack.name.contains(&only)) {
-        let hub = hub::builder().args(["--max-clients", "6000"]).start();
-        let worst = std::cell::Cell::new(Duration::ZERO);
-        run(&hub, &|attack| worst.set(worst.get().max(worst_ping(&hub, attack))));
-        println!("{:>7.1} ms beside {name}", worst.get().as_secs_f64() * 1e3);
-        if worst.get() > *bound {
-            late.push(format!("{:?} beside {name}", worst.get()));
-        }
-    }
-    assert!(late.is_empty(), "pings took {}", late.join(", "));
-}
-
-/// Pings while the attack runs, and returns the longest time that one took.
-fn worst_ping(hub: &Hub, attack: &mut dyn FnMut()) -> Duration {
-    let mut socket = hub.socket();
-    let mut ping = move || {
-        let started = Instant::now();
-        socket.send("ping\n");
-        while socket.must_line() != "ok pong" {}
-        started.elapsed()
-    };
-    ping();
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let pinger = scope.spawn(|| {
-            let mut worst = Duration::ZERO;
-            while !is_over.load(Ordering::Relaxed) {
-                std::thread::sleep(Duration::from_millis(2));
-                worst = worst.max(ping());
-            }
-            worst
-        });
-        attack();
-        is_over.store(true, Ordering::Relaxed);
-        pinger.join().unwrap()
-    })
-}
 
 fn clients(hub: &Hub, count: usize) -> Vec<Client> {
     (0..count).map(|_| hub.client(Encoding::Json)).collect()
@@ -95,8 +34,11 @@ fn names(hub: &Hub, measured: Measure<'_>) {
     let mut client = hub.client(Encoding::Json);
     let channels: Vec<String> = (0..500).map(|n| format!("{}.n{n}", ["a"; 9].join("."))).collect();
     client.ask_object(json!({"op": "subscribe", "channels": channels})).ok();
-    let patterns: Vec<String> =
-        covering(511).into_iter().take(500).map(|p| format!("{}.*", p.rsplit_once('.').unwrap().0)).collect();
+    let patterns: Vec<String> = covering(511)
+        .into_iter()
+        .take(500)
+        .map(|p| format!("{}.*", p.rsplit_once('.').expect("ten tokens").0))
+        .collect();
     let mut patterns = patterns;
     patterns.sort();
     patterns.dedup();
@@ -193,16 +135,15 @@ fn provider(hub: &Hub, measured: Measure<'_>) {
         asker.socket().send(request.repeat(40_000));
     }
     // The provider must read what it is asked.
-    let mut stream = provider.socket().stream().try_clone().unwrap();
+    let mut stream = provider.socket().stream().try_clone().expect("the socket is open");
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     for asker in &mut askers {
         asker.say("ping");
         // Some requests are refused before.
         while asker.reply("ping").lines() != ["ok pong"] {}
     }
-    println!("        {} requests are open", hub.stat("requests_open"));
     measured(&mut || {
-        provider.socket().stream().shutdown(std::net::Shutdown::Both).unwrap();
+        provider.socket().stream().shutdown(std::net::Shutdown::Both).expect("the socket is open");
         wait::until("all requests to end", || (hub.stat("requests_open") == 0).then_some(()));
     });
 }
@@ -213,18 +154,8 @@ fn readers(hub: &Hub, count: usize, commands: impl Fn(usize) -> String) {
     for (n, socket) in sockets.iter_mut().enumerate() {
         socket.send(commands(n));
         while !socket.must_line().contains("ok") {}
-        socket.stream().set_nonblocking(true).unwrap();
     }
-    std::thread::spawn(move || {
-        let mut buffer = vec![0; 4 << 20];
-        loop {
-            let read = |socket: &Socket| std::io::Read::read(&mut socket.stream(), &mut buffer);
-            let results: Vec<_> = sockets.iter().map(read).collect();
-            if results.iter().any(|result| matches!(result, Ok(0))) {
-                return;
-            }
-        }
-    });
+    drain(sockets);
 }
 
 fn bulk(hub: &Hub, measured: Measure<'_>) {
@@ -295,5 +226,21 @@ fn new_channels(hub: &Hub, measured: Measure<'_>) {
                 });
             }
         });
+    });
+}
+
+fn heavy_requests(hub: &Hub, measured: Measure<'_>) {
+    let mut all = clients(hub, 4);
+    let request =
+        json!({"op": "request", "id": 1, "service": "fibonacci", "data": 300_000, "timeout_ms": 600_000});
+    measured(&mut || {
+        for client in &mut all {
+            client.socket().send(format!("{request}\n").repeat(5));
+        }
+        for client in &mut all {
+            for _ in 0..5 {
+                assert!(client.socket().must_line().contains("\"ok\""));
+            }
+        }
     });
 }

@@ -1,0 +1,83 @@
+//! The largest and hostile HTTP requests.
+
+use super::{drain, Measure, Workload, BULK_LIMIT, LIMIT};
+use crate::{http, Hub};
+use serde_json::json;
+
+pub(super) const WORKLOADS: &[Workload] = &[
+    Workload { name: "4 kB messages to 500 streams with 50 filters", limit: LIMIT, run: streams },
+    Workload { name: "a megabyte to 200 streams", limit: BULK_LIMIT, run: bulk },
+    Workload { name: "10,000 pipelined publishes", limit: LIMIT, run: pipeline },
+    Workload { name: "polls of 20 topics with full histories", limit: LIMIT, run: polls },
+    Workload { name: "expanding templates, deep JSON and bodies of a megabyte", limit: LIMIT, run: bodies },
+];
+
+fn streams(hub: &Hub, measured: Measure<'_>) {
+    let stream =
+        |n: usize| hub.stream(&format!("/wide/{}?tags=t{}", ["json", "sse", "raw"][n % 3], n % 50), &[]);
+    drain((0..500).map(stream).collect());
+    measured(&mut || {
+        for n in 0..200 {
+            hub.http(&format!("POST /wide?tags=t{}", n % 50), &[], "\"".repeat(4_000)).ok();
+        }
+    });
+}
+
+fn bulk(hub: &Hub, measured: Measure<'_>) {
+    drain((0..200).map(|n| hub.stream(["/wide/json", "/wide/sse", "/wide/raw"][n % 3], &[])).collect());
+    let mut publisher = hub.client(crate::Encoding::Json);
+    let command = format!("publish wide {}", "x".repeat(1_000_000));
+    measured(&mut || {
+        for _ in 0..3 {
+            publisher.ask(&command).ok();
+        }
+    });
+}
+
+fn pipeline(hub: &Hub, measured: Measure<'_>) {
+    let mut socket = hub.socket();
+    let requests = "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx".repeat(1_000);
+    measured(&mut || {
+        for _ in 0..10 {
+            socket.send(&requests);
+            for _ in 0..1_000 {
+                assert_eq!(http::read(&mut socket).status, 200);
+            }
+        }
+    });
+}
+
+fn polls(hub: &Hub, measured: Measure<'_>) {
+    let topics: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
+    let mut socket = hub.socket();
+    for topic in topics.iter().cycle().take(2_000) {
+        http::ask_on(&mut socket, &format!("POST /{topic}"), &[], "x".repeat(2_000)).ok();
+    }
+    let path = format!("/{}/json?poll=1&since=all", topics.join(","));
+    measured(&mut || {
+        for _ in 0..3 {
+            assert!(hub.stream(&path, &["Connection: close"]).rest().len() > 1_000_000);
+        }
+    });
+}
+
+fn bodies(hub: &Hub, measured: Measure<'_>) {
+    let template = json!({"message": "{{.}}".repeat(3_000)}).to_string();
+    let requests = [
+        (format!("/ops?template=yes&message={}", "%7B%7B.%7D%7D".repeat(500)), template.clone()),
+        ("/?template=yes".to_owned(), template.replacen('{', r#"{"topic":"ops","#, 1)),
+        ("/".to_owned(), "[".repeat(1_000_000)),
+        ("/".to_owned(), json!({"topic": "ops", "tags": vec!["a"; 200_000]}).to_string()),
+        ("/ops?up=1".to_owned(), "\u{1}".repeat(1_000_000)),
+        ("/ops?filename=a.txt".to_owned(), "x".repeat(1_000_000)),
+    ];
+    measured(&mut || {
+        for (path, body) in &requests {
+            let mut socket = hub.socket();
+            let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
+            // The hub may refuse the request before the end of its body.
+            let _ = socket.try_send(format!("{head}\r\n\r\n{body}"));
+            assert!(http::read(&mut socket).status < 500, "{path:.40}");
+        }
+    });
+}

@@ -1,0 +1,161 @@
+//! The largest and hostile operations of each protocol, run beside bystanders that only ping. Shared by the `latency` benchmark and
+//! the `hostile` suite.
+
+mod http;
+mod mqtt;
+mod native;
+mod nats;
+
+use crate::brokers::{Connect, Nats};
+use crate::{process, Hub, Socket};
+use std::io::{ErrorKind, Read};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The latency limit of `docs/performance.md`.
+const LIMIT: Duration = Duration::from_millis(100);
+/// The latency limit beside a fan-out of the largest messages.
+const BULK_LIMIT: Duration = Duration::from_millis(300);
+const PING_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Runs the measured part of a workload, after its set-up.
+type Measure<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
+
+/// The protocol of a workload or a bystander.
+#[derive(Debug, Clone, Copy)]
+pub enum Protocol {
+    /// Hubbub's own text and JSON encodings.
+    Native,
+    /// HTTP/1.1, with the ntfy API.
+    Http,
+    /// MQTT 5.
+    Mqtt,
+    /// Core NATS.
+    Nats,
+}
+
+/// The clock that times a ping.
+#[derive(Debug, Clone, Copy)]
+pub enum Clock {
+    /// Elapsed time. Meaningful only on an idle machine.
+    Wall,
+    /// The hub's CPU time; see [`process::Process::stall`].
+    HubCpu,
+}
+
+/// An expensive operation and its set-up.
+pub struct Workload {
+    /// A description for reports.
+    pub name: &'static str,
+    /// The highest acceptable ping latency, for a release build on an idle machine.
+    pub limit: Duration,
+    run: fn(&Hub, Measure<'_>),
+}
+
+impl Protocol {
+    /// All protocols, in the order of the results of [`Workload::measure`].
+    pub const ALL: [Protocol; 4] = [Protocol::Native, Protocol::Http, Protocol::Mqtt, Protocol::Nats];
+
+    /// Returns the name in lower case.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// Returns the workloads that use this protocol.
+    pub fn workloads(self) -> &'static [Workload] {
+        match self {
+            Protocol::Native => native::WORKLOADS,
+            Protocol::Http => http::WORKLOADS,
+            Protocol::Mqtt => mqtt::WORKLOADS,
+            Protocol::Nats => nats::WORKLOADS,
+        }
+    }
+
+    /// Connects a bystander, and returns a function that makes one round trip.
+    fn bystander(self, hub: &Hub) -> Box<dyn FnMut() + Send> {
+        match self {
+            Protocol::Native => {
+                let mut socket = hub.socket();
+                Box::new(move || {
+                    socket.send("ping\n");
+                    while socket.must_line() != "ok pong" {}
+                })
+            }
+            Protocol::Http => {
+                let mut socket = hub.socket();
+                Box::new(move || drop(crate::http::ask_on(&mut socket, "GET /v1/health", &[], "").ok()))
+            }
+            Protocol::Mqtt => {
+                let mut client = Connect::default().to(hub);
+                Box::new(move || client.nothing_more())
+            }
+            Protocol::Nats => {
+                let mut client = Nats::to(hub, "");
+                Box::new(move || nats::flush(&mut client))
+            }
+        }
+    }
+}
+
+impl Workload {
+    /// Runs the workload on a new hub. Returns the slowest ping of a bystander on each of [`Protocol::ALL`].
+    pub fn measure(&self, clock: Clock) -> [Duration; 4] {
+        process::many_descriptors();
+        let hub = Hub::with(["--max-clients", "6000", "--nats", "127.0.0.1:0"]);
+        let mut worst = None;
+        (self.run)(&hub, &mut |operation| worst = Some(ping_during(&hub, clock, operation)));
+        worst.expect("every workload has a measured part")
+    }
+}
+
+fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duration; 4] {
+    let time = |ping: &mut dyn FnMut()| match clock {
+        Clock::HubCpu => hub.process().stall(ping),
+        Clock::Wall => {
+            let started = Instant::now();
+            ping();
+            started.elapsed()
+        }
+    };
+
+    thread::scope(|scope| {
+        let bystanders = Protocol::ALL.map(|protocol| {
+            let mut ping = protocol.bystander(hub);
+            ping();
+            // Dropping the sender stops the thread, also if the operation panics.
+            let (running, stopped) = mpsc::channel::<()>();
+            let thread = scope.spawn(move || {
+                let mut worst = time(&mut ping);
+                while stopped.recv_timeout(PING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    worst = worst.max(time(&mut ping));
+                }
+                worst
+            });
+            (running, thread)
+        });
+
+        operation();
+        bystanders.map(|(running, thread)| {
+            drop(running);
+            thread.join().expect("the bystander stays connected")
+        })
+    })
+}
+
+/// Discards the input of `sockets` in the background until all are closed.
+fn drain(mut sockets: Vec<Socket>) {
+    for socket in &sockets {
+        socket.stream().set_nonblocking(true).expect("the socket is open");
+    }
+    thread::spawn(move || {
+        let mut buffer = vec![0; 4 << 20];
+        while !sockets.is_empty() {
+            sockets.retain(|socket| match socket.stream().read(&mut buffer) {
+                Ok(count) => count > 0,
+                Err(error) => error.kind() == ErrorKind::WouldBlock,
+            });
+            thread::sleep(Duration::from_millis(1));
+        }
+    });
+}
