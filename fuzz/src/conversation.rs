@@ -12,7 +12,13 @@ use std::sync::Arc;
 /// Sends the bytes twice, whole and in pieces. The second client finds the session and the retained messages of the first.
 pub fn converse(protocol: &str, data: &[u8]) {
     let services = Arc::<Services>::default();
-    let cluster = ServerManager::new("alpha", Default::default(), Now::read(), services.clone(), Access::for_all().into());
+    let cluster = ServerManager::new(
+        "alpha",
+        Default::default(),
+        Now::read(),
+        services.clone(),
+        Access::for_all().into(),
+    );
     let hub = Arc::new(Hub::new("alpha", "alpha-1", crate::limits(), vec![services.clone()]));
     let server = Arc::new(Server::new(hub.clone(), services, cluster.into(), None));
     let port = Protocols::new(&server, &Default::default(), "".as_ref()).port(protocol).expect("a protocol");
@@ -31,7 +37,11 @@ pub fn converse(protocol: &str, data: &[u8]) {
         hub.close(&client, Farewell::Left("the end"), batch);
     }
     // Persistent sessions and their server hold each other.
-    let channels = hub.channels.after(std::ops::Bound::Unbounded, usize::MAX).into_iter().map(|channel| channel.name.to_string());
+    let channels = hub
+        .channels
+        .after(std::ops::Bound::Unbounded, usize::MAX)
+        .into_iter()
+        .map(|channel| channel.name.to_string());
     let patterns = hub.channels.matcher.all().into_iter().map(|pattern| pattern.to_string());
     for source in channels.chain(patterns).filter_map(|name| hub.channels.sources(&name)).flatten() {
         source.clients(usize::MAX).iter().for_each(|client| {
