@@ -6,7 +6,7 @@ use crate::addresses;
 use crate::client::Shared;
 use crate::error::Error;
 use crate::line::{self, Line, Wants};
-use crate::login::Who;
+use crate::login::{Login, Who};
 use crate::options::Options;
 use crate::outgoing::Outgoing;
 use crate::rt;
@@ -143,14 +143,39 @@ impl Connection {
 }
 
 async fn greet(addr: &str, who: Who<'_>, options: &Options, follow: bool) -> Result<Connection, Failed> {
-    let failed = |source: io::Error| Error::Connect { addr: addr.to_owned(), source };
     let stream = tls::connect(addr, options).await?;
+    let (mut lines, mut early) = (Lines::default(), Vec::new());
+    let mut hello = handshake(addr, &stream, &mut lines, &mut early, who, options, follow).await?;
+
+    let socket_addrs = stream.addrs();
+    let source = options.fallback_token.as_ref().filter(|_| hello.restricted);
+    if let Some(token) = source.zip(socket_addrs).and_then(|(source, (local, peer))| source.0(local, peer)) {
+        let who = Who { login: Some(&Login::Token(token)), ..who };
+        match handshake(addr, &stream, &mut lines, &mut Vec::new(), who, options, false).await {
+            Err(Failed { why: Error::Refused(refusal), .. }) if refusal.code == Code::NotAllowed => {}
+            reply => hello = reply?,
+        }
+    }
+    Ok(Connection { addr: addr.to_owned(), socket_addrs, hello, stream, lines, early })
+}
+
+/// Sends `hello` and reads its reply. Events that arrive first are added to `early`.
+async fn handshake(
+    addr: &str,
+    mut stream: &Stream,
+    lines: &mut Lines,
+    early: &mut Vec<Incoming>,
+    who: Who<'_>,
+    options: &Options,
+    follow: bool,
+) -> Result<HelloReply, Failed> {
+    let failed = |source: io::Error| Error::Connect { addr: addr.to_owned(), source };
     let agent = options.agent.as_deref().unwrap_or(concat!("hubbub-client/", env!("CARGO_PKG_VERSION")));
     let wants = Wants { echo: options.echo, direct: options.direct, heartbeat: options.heartbeat };
     let hello = line::hello(who, agent, wants, follow);
-    (&stream).write_all(&hello).await.map_err(failed)?;
-    (&stream).flush().await.map_err(failed)?;
-    let (mut lines, mut early, mut rejected) = (Lines::default(), Vec::new(), None);
+    stream.write_all(&hello).await.map_err(failed)?;
+    stream.flush().await.map_err(failed)?;
+    let mut rejected = None;
     loop {
         while let Some(at) = lines.next() {
             let line = lines.get(at);
@@ -171,14 +196,12 @@ async fn greet(addr: &str, who: Who<'_>, options: &Options, follow: bool) -> Res
                     if matches!(stream, Stream::Tls(_)) {
                         options.trust.learn(&hello.fingerprints);
                     }
-                    let socket_addrs = stream.addrs();
-                    let addr = addr.to_owned();
-                    return Ok(Connection { addr, socket_addrs, hello, stream, lines, early });
+                    return Ok(hello);
                 }
                 Incoming::Reply { re: _, result: Ok(_) } => {}
                 Incoming::Reply { re: _, result: Err(refusal) } => {
                     let closing = match is_about_this_server(&refusal) {
-                        true => rt::within(LAST_WORDS, last_words(&stream, &mut lines)).await.flatten(),
+                        true => rt::within(LAST_WORDS, last_words(stream, lines)).await.flatten(),
                         false => None,
                     };
                     return Err(Failed::refused(refusal, closing, options));
@@ -189,7 +212,7 @@ async fn greet(addr: &str, who: Who<'_>, options: &Options, follow: bool) -> Res
                 other => early.push(other),
             }
         }
-        if lines.read(&stream).await.map_err(failed)? == 0 {
+        if lines.read(stream).await.map_err(failed)? == 0 {
             if let Some(refusal) = rejected {
                 return Err(Failed::refused(refusal, None, options));
             }

@@ -3,6 +3,8 @@
 
 use crate::line::Line;
 use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// What a client says about itself in `hello`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,6 +24,16 @@ pub(crate) enum Login {
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Login(…)")
+    }
+}
+
+/// Looks up a token by a connection's local and peer address.
+#[derive(Clone)]
+pub(crate) struct TokenSource(pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>);
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource(…)")
     }
 }
 

@@ -5,11 +5,12 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::connection::LOOKS;
 use crate::error::Error;
-use crate::login::Login;
+use crate::login::{Login, TokenSource};
 use crate::tls::Trust;
 use hubbub_shared::limits::MAX_HEARTBEAT_S;
 use hubbub_shared::names::quote;
 use hubbub_shared::{Fingerprint, DEFAULT_CLIENT_ADDR};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub struct Options {
     pub(crate) servers: Vec<String>,
     pub(crate) name: Option<String>,
     pub(crate) login: Option<Login>,
+    pub(crate) fallback_token: Option<TokenSource>,
     pub(crate) agent: Option<String>,
     pub(crate) echo: bool,
     pub(crate) direct: bool,
@@ -58,6 +60,7 @@ impl Options {
             servers: vec![addr.into()],
             name: None,
             login: None,
+            fallback_token: None,
             agent: None,
             echo: true,
             direct: true,
@@ -142,6 +145,19 @@ impl Options {
         self
     }
 
+    /// Sets a function that supplies a token when the client has no login and the hub restricts anonymous clients.
+    ///
+    /// It is called for each new connection, with the local and the peer address. This suits the operator token, which
+    /// differs between servers and changes at every start. If it returns `None`, or the hub rejects the token, the
+    /// client stays anonymous.
+    pub fn fallback_token(
+        mut self,
+        source: impl Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        self.fallback_token = Some(TokenSource(Arc::new(source)));
+        self
+    }
+
     /// The name of this program, for `whois`. Default: this library and its version.
     pub fn agent(mut self, agent: impl Into<String>) -> Self {
         self.agent = Some(agent.into());
@@ -159,6 +175,7 @@ impl Options {
     /// Connects without a login, whatever was set before.
     pub fn no_login(mut self) -> Self {
         self.login = None;
+        self.fallback_token = None;
         self
     }
 

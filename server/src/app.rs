@@ -141,8 +141,8 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
             }
             if let Some((watch, store)) = watch.zip(store.clone()) {
                 // Not before the links: the groups on other servers are to get what applications publish.
-                let hub = hub.clone();
-                rt::unblock(move || order::watch(watch, &store, &hub))
+                let (hub, access) = (hub.clone(), server.access.clone());
+                rt::unblock(move || order::watch(watch, &store, &hub, access))
                     .await
                     .context("cannot start a thread")?;
             }
@@ -440,6 +440,7 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
         next_end = server.access.next_end(now_ms);
         if has_ended || stamp != server.access.stamp(None) {
             stamp = server.access.stamp(None);
+            server.revoke_schedules(now_ms);
             for client in server.hub.clients.all() {
                 server.enforce(&client, &mut batch);
                 writer.pace(&mut batch).await;

@@ -7,7 +7,7 @@ mod database;
 pub use database::{load_retention, with_recovery};
 
 use crate::access::operator::Token;
-use crate::access::{Access, Strangers};
+use crate::access::{Access, AnonymousPolicy};
 use crate::certificates::{self, Files};
 use crate::cluster::discovery::{Registered, RunDir};
 use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ANYWHERE};
@@ -126,18 +126,13 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
 
     let services = Arc::<Services>::default();
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();
-    let strangers = match client_addr {
-        // Behind a proxy, others come from this machine too.
-        _ if legacy_addrs.values().chain([&client_addr]).all(is_local)
-            && config.ports.iter().all(|(_, addr)| is_local(addr))
-            && !config.web.is_public() =>
-        {
-            Strangers::MayAll
-        }
-        _ if config.insecure => Strangers::MayAllAtFirst,
-        _ => Strangers::MayNothing,
-    };
-    let mut access = Access::new(token, strangers);
+    // Behind a proxy, remote clients connect from loopback too.
+    let is_private = legacy_addrs.values().chain([&client_addr]).all(is_local)
+        && config.ports.iter().all(|(_, addr)| is_local(addr))
+        && !config.web.is_public();
+    let anonymous =
+        if is_private || config.insecure { AnonymousPolicy::Open } else { AnonymousPolicy::Closed };
+    let mut access = Access::new(token, anonymous);
     access.allow_shutdown = config.allow_shutdown;
     access.allowance = config.allowance;
     access.is_behind_proxy = config.web.base_url.is_some();

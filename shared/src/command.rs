@@ -219,11 +219,11 @@ verbs! {
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]" "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag), opt("can", Flag),
          opt("password", Rest)] Admin;
-    Password "password" [] "PASSWORD" "change your password" [req("password", Rest)] Something;
+    Password "password" [] "PASSWORD" "change your password" [req("password", Rest)] Nothing;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create a token for an account, or delete one; with can=write=builds.> it may do no more than that"
         [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag), opt("can", Flag),
-         opt("label", Rest)] Something;
+         opt("label", Rest)] Nothing;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "say what an account, or everyone, may do with a channel, service:NAME or person:NAME; default removes the rule"
         [req("who", Word), req("subject", Word), req("access", Word)] Admin;

@@ -62,6 +62,10 @@ pub const MAX_GROUPS: usize = 256;
 /// Groups with acknowledgement on one server; over it: `too-many`. A guess: each has a queue, and all are looked at some
 /// times a second.
 pub const MAX_QUEUES: usize = 1_000;
+/// Consumer groups with acknowledgement that one account may own. Admins are exempt.
+pub const MAX_QUEUES_PER_ACCOUNT: usize = MAX_QUEUES / 10;
+/// The longest chain of tokens that were each created with the previous one. It bounds the cost of validating a token.
+pub const MAX_TOKEN_DEPTH: usize = 8;
 /// How long such a group is remembered without members. A guess: longer than a holiday.
 pub const QUEUE_LIVES: Duration = Duration::from_secs(30 * 86_400);
 /// Bytes of dead letters retained per group, for [`QUEUE_LIVES`], unless a `--keep` rule covers them. Beyond it, the oldest

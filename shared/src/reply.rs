@@ -83,6 +83,9 @@ pub struct HelloReply {
     /// The account that it has logged in with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
+    /// Whether the connection is anonymous on a hub with access control, so that logging in may grant more rights.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restricted: bool,
     /// The server's name.
     pub server: String,
     /// This run of the server; the `origin` of its messages.

@@ -7,8 +7,10 @@ use async_std::net::{TcpListener, TcpStream};
 use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_client::Client;
-use hubbub_hub::{Batch, Farewell, Item, Login, Now, Publisher, Reach, Run, Wanted};
-use hubbub_server::access::records::{self, Entry, Record, Role};
+use hubbub_hub::{
+    AccountId, Batch, Credential, Farewell, Item, Now, Principal, Publisher, Reach, Run, Wanted,
+};
+use hubbub_server::access::records::{self, Account, Entry, Record, Role, Token};
 use hubbub_server::access::{name_token, new_token, Access};
 use hubbub_server::cluster::membership::State;
 use hubbub_server::cluster::server_manager::Seen;
@@ -135,17 +137,26 @@ impl Hub {
 
     /// Adds an account, and returns a token for it.
     pub fn adds(&self, name: &str) -> String {
-        let account = Entry::Account { name: name.to_owned(), role: Role::User, password: None };
+        let account = Entry::Account(Account {
+            name: name.to_owned(),
+            role: Role::User,
+            password: None,
+            serial: 0,
+            password_version: 0,
+        });
         self.decide(&records::account(name), Some(account));
         let token = new_token().unwrap();
         let (id, hash) = name_token(&token);
-        let entry = Entry::Token {
+        let entry = Entry::Token(Token {
             account: name.to_owned(),
             hash,
             label: String::new(),
             expires_ms: None,
             can: None,
-        };
+            serial: 0,
+            issued_by: None,
+            logged_out: false,
+        });
         self.decide(&records::token(&id), Some(entry));
         token
     }
@@ -164,7 +175,8 @@ impl Hub {
     pub fn log_in(&self, client: &Client, account: &str) {
         let id = client.client_id();
         let client = self.server.hub.clients.all().into_iter().find(|one| one.id.to_string() == id);
-        let login = Login { number: 1, account: Some(account.into()), token: None, usage: None };
+        let account = AccountId { name: account.into(), serial: 0 };
+        let login = self.server.access.login(Principal::Account(account, Credential::External));
         client.unwrap().set_login(Arc::new(login));
     }
 

@@ -403,6 +403,11 @@ impl ChannelManager {
         was_kept || freed > 0
     }
 
+    /// Ends a client's ownership of the channels that it created.
+    pub fn disown(&self, client: &Client) {
+        self.kept.lock().disown(client.key);
+    }
+
     /// Keeps a channel for good and sets the topic, if given. Returns whether that changed anything.
     pub fn keep(
         &self,

@@ -3,6 +3,7 @@
 use crate::batch::Batch;
 use crate::format::Format;
 use crate::outbox::Outbox;
+use crate::principal::Principal;
 use crate::stream::Stream;
 use crate::time::{seconds, Now, Stamp};
 use crate::usage::Usage;
@@ -58,6 +59,8 @@ pub struct Client {
     wants_ids: AtomicBool,
     /// Whether direct messages are for the person's other connections only.
     refuses_direct: AtomicBool,
+    /// Whether its principal may receive direct messages.
+    direct_allowed: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -88,10 +91,8 @@ struct Extra {
 pub struct Login {
     /// Differs from that of every other login.
     pub number: u32,
-    /// The account. `None` for whoever has the operator token, which belongs to no person.
-    pub account: Option<Arc<str>>,
-    /// The id of the token, unless it was a password.
-    pub token: Option<Arc<str>>,
+    /// The identity that the connection acts under.
+    pub principal: Principal,
     /// What this user does, if that is limited.
     pub usage: Option<Arc<Usage>>,
 }
@@ -127,7 +128,12 @@ impl Owner {
 impl Login {
     /// Whether somebody has logged in.
     pub fn is_somebody(&self) -> bool {
-        self.account.is_some() || self.token.is_some()
+        self.principal != Principal::Anonymous
+    }
+
+    /// Returns the name of the account, if there is one.
+    pub fn account(&self) -> Option<&str> {
+        self.principal.account().map(|account| &*account.name)
     }
 }
 
@@ -234,6 +240,7 @@ impl Client {
             stream_format: OnceLock::new(),
             wants_ids: AtomicBool::new(false),
             refuses_direct: AtomicBool::new(false),
+            direct_allowed: AtomicBool::new(true),
             state: Mutex::new(State {
                 name,
                 login: None,
@@ -288,7 +295,14 @@ impl Client {
 
     /// Whether somebody sees the direct messages that it is sent.
     pub fn takes_direct(&self) -> bool {
-        self.format().takes_messages && !self.refuses_direct.load(Ordering::Relaxed)
+        self.format().takes_messages
+            && !self.refuses_direct.load(Ordering::Relaxed)
+            && self.direct_allowed.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether its principal may receive direct messages, whatever the client itself asks for.
+    pub fn allow_direct(&self, is_allowed: bool) {
+        self.direct_allowed.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Sets whether it takes direct messages.
@@ -345,7 +359,12 @@ impl Client {
 
     /// The account that it belongs to.
     pub fn account(&self) -> Option<Arc<str>> {
-        self.state.lock().login.as_ref()?.account.clone()
+        Some(self.state.lock().login.as_ref()?.principal.account()?.name.as_ref().into())
+    }
+
+    /// Returns the identity that the connection acts under.
+    pub fn principal(&self) -> Principal {
+        self.login().map(|login| login.principal.clone()).unwrap_or_default()
     }
 
     /// Whose connection it is.

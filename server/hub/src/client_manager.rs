@@ -1,7 +1,7 @@
 //! The connected clients by name, and the last closed connections. Several connections may use one name if they have the
-//! same [`Owner`].
+//! same [`Owner`](crate::Owner).
 
-use crate::client::{Belongings, Client, Owner};
+use crate::client::{Belongings, Client};
 use crate::format::Format;
 use crate::stream::Stream;
 use crate::time::{seconds, Now, Stamp};
@@ -79,8 +79,10 @@ impl ClientManager {
         Arc::new(Client::new(key, name, SocketAddr::from(([0; 4], 0)), None, format, 0, now))
     }
 
-    /// Renames a client. Refused if somebody else uses the name. A name that `is_reserved` is an account's: only its
-    /// connections get it, whoever uses it now.
+    /// Renames a client. If the name `is_reserved` for the client's account, the client gets it even while it is in use.
+    ///
+    /// # Errors
+    /// `name-taken` if a client of another owner uses the name.
     pub fn rename(&self, client: &Arc<Client>, name: ClientName, is_reserved: bool) -> Result<(), Refusal> {
         let old = client.name();
         if old.folded() != name.folded() {
@@ -91,13 +93,8 @@ impl ClientManager {
                 Entry::Occupied(named) => named.get().iter().rev().find(|other| !other.is_gone()),
                 Entry::Vacant(_) => None,
             };
-            let message = match &owner {
-                Owner::Account(account) if is_reserved && account.eq_ignore_ascii_case(name.as_str()) => None,
-                _ if is_reserved => Some(format!("{name} is taken: it is the name of an account")),
-                owner if last.is_none_or(|last| last.owner() == *owner) => None,
-                _ => Some(format!("{name} is taken by somebody else on this server; choose another name")),
-            };
-            if let Some(message) = message {
+            if !is_reserved && last.is_some_and(|last| last.owner() != owner) {
+                let message = format!("{name} is taken by somebody else on this server; choose another name");
                 return Err(Refusal::new(Code::NameTaken, message));
             }
             entry.or_default().push(client.clone());
@@ -187,6 +184,7 @@ mod tests {
     use super::*;
     use crate::client::Login;
     use crate::format::TEXT;
+    use crate::principal::{AccountId, Credential, Principal};
 
     fn manager() -> (ClientManager, SocketAddr) {
         (ClientManager::new(1000), SocketAddr::from(([127, 0, 0, 1], 9)))
@@ -211,8 +209,10 @@ mod tests {
     }
 
     fn login(client: &Client, account: Option<&str>) {
-        let account = account.map(Arc::from);
-        client.set_login(Arc::new(Login { number: 1, account, token: None, usage: None }));
+        let principal = account.map_or(Principal::Anonymous, |name| {
+            Principal::Account(AccountId { name: name.into(), serial: 1 }, Credential::External)
+        });
+        client.set_login(Arc::new(Login { number: 1, principal, usage: None }));
     }
 
     fn keys(clients: &ClientManager, name: &str) -> Vec<u64> {
@@ -249,8 +249,6 @@ mod tests {
     #[test]
     fn the_name_of_an_account_is_its_own() {
         let (clients, addr) = manager();
-        assert_eq!(named(&clients, "192.0.2.1", None, "ann").err(), Some(Code::NameTaken));
-        assert_eq!(named(&clients, "192.0.2.1", Some("bob"), "ann").err(), Some(Code::NameTaken));
         // This one had the name before there was the account.
         let old = clients.open(addr, None, &TEXT, Now::read());
         clients.rename(&old, name("ann"), false).expect("free");

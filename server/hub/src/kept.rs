@@ -6,7 +6,7 @@ use hubbub_shared::limits::{
 };
 use hubbub_shared::refusal::{Code, Refusal};
 use indexmap::IndexMap;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -26,6 +26,8 @@ pub struct Creator {
 pub struct Kept {
     count: usize,
     creators: HashMap<Arc<str>, Creator>,
+    /// The channels that each client owns.
+    owned: HashMap<u64, HashSet<Arc<str>>>,
     by_client: HashMap<u64, usize>,
     by_address: HashMap<IpAddr, usize>,
     /// Deleted channels, with when that was, in milliseconds since 1970. The latest are last.
@@ -57,6 +59,9 @@ impl Kept {
         self.count += 1;
         self.deleted.shift_remove(name);
         if let Some(creator) = creator {
+            if creator.is_owner {
+                self.owned.entry(creator.client).or_default().insert(name.clone());
+            }
             *self.by_client.entry(creator.client).or_default() += 1;
             *self.by_address.entry(creator.ip).or_default() += 1;
             self.creators.insert(name.clone(), creator);
@@ -67,6 +72,9 @@ impl Kept {
     pub fn remove(&mut self, name: &str) {
         self.count -= 1;
         if let Some(Creator { client, ip, .. }) = self.creators.remove(name) {
+            if self.owned.get_mut(&client).is_some_and(|names| names.remove(name) && names.is_empty()) {
+                self.owned.remove(&client);
+            }
             take_one(&mut self.by_client, client);
             take_one(&mut self.by_address, ip);
         }
@@ -86,9 +94,14 @@ impl Kept {
         &self.deleted
     }
 
+    /// Ends a client's ownership of the channels that it created. They still count towards its quota.
+    pub fn disown(&mut self, client: u64) {
+        self.owned.remove(&client);
+    }
+
     /// Whether a client made a channel that did not exist before.
     pub fn is_owner(&self, name: &str, client: u64) -> bool {
-        self.creators.get(name).is_some_and(|creator| creator.client == client && creator.is_owner)
+        self.owned.get(&client).is_some_and(|names| names.contains(name))
     }
 }
 

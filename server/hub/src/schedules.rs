@@ -1,13 +1,14 @@
 //! Messages that are to be published later, in the order of their times. The server's operations add and remove them,
 //! and its timer takes what is due. Whether they are on disk is not known here.
 
-use crate::client_manager::UNNAMED;
+use crate::client::Owner;
 use crate::memory;
+use crate::principal::Principal;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BY_ADDRESS};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
-use std::collections::hash_map::Entry;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::ops::Bound;
@@ -31,6 +32,8 @@ pub struct Scheduled {
     pub channel: String,
     /// Who publishes it.
     pub from: String,
+    /// The principal that scheduled it. Version 0.2 did not record one.
+    pub principal: Option<Principal>,
     /// The payload, as it was written.
     pub payload: String,
     /// Whether the payload is JSON.
@@ -53,10 +56,12 @@ impl Scheduled {
         }
     }
 
-    /// Whether a client with this name may cancel it. What came from a client without a name of its own belongs to
-    /// everybody: nobody could cancel it otherwise.
-    pub fn is_of(&self, name: &str) -> bool {
-        self.from.eq_ignore_ascii_case(name) || self.from.starts_with(UNNAMED)
+    /// Returns the account or address whose quota it counts towards.
+    fn owner(&self) -> Option<Owner> {
+        match self.principal.as_ref().and_then(Principal::account) {
+            Some(account) => Some(Owner::Account(account.name.as_ref().into())),
+            None => self.ip.map(|ip| Owner::new(None, ip)),
+        }
     }
 
     /// The same, to be published a little later, because that is not possible now.
@@ -77,7 +82,7 @@ pub struct Schedules {
     by_time: BTreeMap<(i64, MessageId), Arc<Scheduled>>,
     times: HashMap<MessageId, i64>,
     bytes: usize,
-    by_address: HashMap<IpAddr, usize>,
+    by_owner: BTreeMap<Owner, usize>,
     /// The places of those that are gone, but still on disk, because it has failed or was late.
     pub left_on_disk: Vec<u64>,
 }
@@ -87,10 +92,10 @@ impl Schedules {
     pub fn reserve(&mut self, new: &Scheduled) -> Result<(), Refusal> {
         let too_many = |message: String| Err(Refusal::new(Code::TooMany, message));
         let bytes = new.bytes();
-        let of_address = new.ip.and_then(|ip| self.by_address.get(&ip).copied()).unwrap_or_default();
-        if of_address + bytes > MAX_SCHEDULED_BY_ADDRESS {
+        let used = new.owner().and_then(|owner| self.by_owner.get(&owner).copied()).unwrap_or_default();
+        if used + bytes > MAX_SCHEDULED_BY_ADDRESS {
             return too_many(format!(
-                "clients at one address may schedule {MAX_SCHEDULED_BY_ADDRESS} bytes; cancel some first, or wait"
+                "one account or address may schedule {MAX_SCHEDULED_BY_ADDRESS} bytes; cancel some first, or wait"
             ));
         }
         if self.bytes + bytes > MAX_SCHEDULED_BYTES {
@@ -98,7 +103,7 @@ impl Schedules {
                 "this server keeps {MAX_SCHEDULED_BYTES} bytes of schedules, and is full"
             ));
         }
-        if !memory::may_hold(of_address + bytes) {
+        if !memory::may_hold(used + bytes) {
             return Err(memory::refusal());
         }
         self.count(new);
@@ -107,19 +112,19 @@ impl Schedules {
 
     fn count(&mut self, one: &Scheduled) {
         self.bytes += one.bytes();
-        if let Some(ip) = one.ip {
-            *self.by_address.entry(ip).or_default() += one.bytes();
+        if let Some(owner) = one.owner() {
+            *self.by_owner.entry(owner).or_default() += one.bytes();
         }
     }
 
     /// Gives back the room of one.
     pub fn release(&mut self, one: &Scheduled) {
         self.bytes -= one.bytes();
-        let Some(ip) = one.ip else { return };
-        if let Entry::Occupied(mut of_address) = self.by_address.entry(ip) {
-            *of_address.get_mut() -= one.bytes();
-            if *of_address.get() == 0 {
-                of_address.remove();
+        let Some(owner) = one.owner() else { return };
+        if let Entry::Occupied(mut used) = self.by_owner.entry(owner) {
+            *used.get_mut() -= one.bytes();
+            if *used.get() == 0 {
+                used.remove();
             }
         }
     }
@@ -146,6 +151,16 @@ impl Schedules {
         let one = self.by_time.remove(&(self.times.remove(&id)?, id))?;
         self.release(&one);
         Some(one)
+    }
+
+    /// Removes and returns the schedules that `is_revoked` selects, and marks their rows for deletion.
+    pub fn revoke(&mut self, mut is_revoked: impl FnMut(&Scheduled) -> bool) -> Vec<Arc<Scheduled>> {
+        let revoked: Vec<_> = self.by_time.values().filter(|one| is_revoked(one)).cloned().collect();
+        for one in &revoked {
+            self.remove(one.id);
+            self.left_on_disk.push(one.id.place);
+        }
+        revoked
     }
 
     /// Removes the first one, if its time has come.
@@ -177,6 +192,7 @@ mod tests {
             created_ms: 0,
             channel: "ops".into(),
             from: "bob".into(),
+            principal: None,
             payload: payload.into(),
             is_json: false,
             headers: None,

@@ -3,24 +3,27 @@
 //! do everything.
 
 mod attempts;
+mod names;
 pub mod operator;
+mod principals;
 pub mod records;
 pub mod rules;
 mod secrets;
 mod view;
 
 pub use attempts::network;
-pub use secrets::{hash_password, matches_password, name_token, new_token, unguessable, Recent};
-pub use view::{View, Viewer};
+pub use secrets::{digest, hash_password, matches_password, name_token, new_token, unguessable, Recent};
+pub use view::View;
 
 use attempts::Attempts;
 use event_listener::Event;
 use hubbub_hub::usage::{Allowance, Usage};
-use hubbub_hub::{Batch, Client, Hub, Login, Observer};
+use hubbub_hub::{Batch, Client, Hub, Login, Observer, Principal};
 use hubbub_shared::access::{Access as Given, Kind, Right, Rule, Subject};
 use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::ClientInfo;
+use names::ReservedNames;
 use operator::Token;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use records::{Entry, Record, Records, Role, EVERYONE};
@@ -34,8 +37,6 @@ use std::time::Instant;
 
 /// How long it is remembered that a message was delivered to somebody who had been away.
 pub const DELIVERED_MS: i64 = 86_400_000;
-/// The id of the operator token among an account's tokens.
-const OPERATOR: &str = "operator";
 /// The most records: accounts, tokens, rules and bans. A guess at some ten megabytes.
 const MAX_RECORDS: usize = 100_000;
 /// Users whose use is remembered. Beyond that, those who are quiet are forgotten.
@@ -43,15 +44,13 @@ const MAX_USERS: usize = 10_000;
 /// A token's last use is noted once in this time, because all servers hear of it.
 const USED_EVERY_MS: i64 = 60_000;
 
-/// What clients may do that have not logged in, as long as no rule says otherwise.
+/// The rights of anonymous clients before the first account is created. From then on, they have only what rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Strangers {
-    /// Everything: only this machine reaches the hub.
-    MayAll,
-    /// Everything until there is an account: the hub is on a network that its operator trusts.
-    MayAllAtFirst,
-    /// Nothing.
-    MayNothing,
+pub enum AnonymousPolicy {
+    /// Everything that no rule denies: the hub listens on loopback, or runs with `--insecure`.
+    Open,
+    /// Only what rules grant.
+    Closed,
 }
 
 /// The rules of one server.
@@ -59,7 +58,7 @@ pub struct Access {
     operator: Token,
     /// Whether any client of this machine may shut the server down in the persistent protocol.
     pub allow_shutdown: bool,
-    strangers: Strangers,
+    anonymous: AnonymousPolicy,
     /// What each user may do.
     pub allowance: Allowance,
     /// Whether a proxy on this machine passes on the requests of others.
@@ -84,6 +83,7 @@ pub struct Access {
 #[derive(Default)]
 struct Known {
     records: Records,
+    reserved: ReservedNames,
     /// The rules of each account and of everyone, in the order in which they count.
     rules: HashMap<Box<str>, Vec<Rule>>,
     /// Whether a peer may have records that this server has never received.
@@ -98,17 +98,17 @@ static ALL: std::sync::LazyLock<[Rule; 1]> = std::sync::LazyLock::new(|| {
 
 impl Access {
     /// Without any accounts.
-    pub fn new(operator: Token, strangers: Strangers) -> Access {
+    pub fn new(operator: Token, anonymous: AnonymousPolicy) -> Access {
         Access {
             operator,
             allow_shutdown: false,
-            strangers,
+            anonymous,
             allowance: Allowance::default(),
             is_behind_proxy: false,
             users: Mutex::default(),
             known: RwLock::default(),
             version: AtomicU32::new(0),
-            is_plain: AtomicBool::new(strangers != Strangers::MayNothing),
+            is_plain: AtomicBool::new(anonymous == AnonymousPolicy::Open),
             last_login: AtomicU32::new(0),
             attempts: Mutex::default(),
             recent: Mutex::default(),
@@ -119,7 +119,7 @@ impl Access {
 
     /// Lets everybody do everything, for hubs in tests.
     pub fn for_all() -> Access {
-        Access::new(Token::untold().expect("the system has random bytes"), Strangers::MayAll)
+        Access::new(Token::untold().expect("the system has random bytes"), AnonymousPolicy::Open)
     }
 
     /// Differs whenever a caller's rights may differ. What was allowed under one stamp is allowed while it lasts.
@@ -132,6 +132,18 @@ impl Access {
     /// Everything that was decided.
     pub fn records(&self) -> impl std::ops::Deref<Target = Records> + '_ {
         RwLockReadGuard::map(self.known.read(), |known| &known.records)
+    }
+
+    /// Applies changes made on this server, and returns them as records. A key without an entry is deleted.
+    pub fn apply(&self, changes: Vec<(String, Option<Entry>)>, now_ms: i64) -> Vec<(String, Record)> {
+        let record = |(key, entry): (String, Option<Entry>)| {
+            // Later than the record that it replaces, even if that came from a server whose clock is ahead.
+            let at_ms = now_ms.max(self.records().at_ms(&key).map_or(0, |at_ms| at_ms + 1));
+            (key, Record { at_ms, entry })
+        };
+        let records: Vec<_> = changes.into_iter().map(record).collect();
+        self.take(records.clone());
+        records
     }
 
     /// Takes records of this server's admins or of other servers. What is new goes on to the others.
@@ -179,12 +191,16 @@ impl Access {
         let mut new = records;
         // The quota applies when a record is created. Dropping one here could lose a deny rule or a revocation.
         new.retain(|(key, record)| known.records.take(key, record.clone()));
-        let is_about_rights =
-            |(key, _): &(String, Record)| !key.starts_with("used/") && !key.starts_with("inbox/");
+        let is_about_rights = |(key, _): &(String, Record)| {
+            !["used/", "inbox/", "group/"].iter().any(|kind| key.starts_with(kind))
+        };
         if !new.iter().any(is_about_rights) {
             return new;
         }
         for (key, record) in &new {
+            if let Some(name) = key.strip_prefix("account/") {
+                known.reserved.insert(name);
+            }
             let Some((who, subject)) = key.strip_prefix("rule/").and_then(|key| key.split_once('/')) else {
                 continue;
             };
@@ -234,9 +250,7 @@ impl Access {
     /// Whether a caller may see something in a list.
     pub fn may_see(&self, login: Option<&Login>, kind: Kind, name: &str) -> bool {
         // Everybody sees themselves.
-        let is_own = || {
-            login.and_then(|login| login.account.as_deref()).is_some_and(|own| own.eq_ignore_ascii_case(name))
-        };
+        let is_own = || login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(name));
         if self.is_plain() || is_hubs_own(name) {
             return self.may(login, None, Right::Read, kind, name).is_ok();
         }
@@ -269,7 +283,7 @@ impl Access {
         login: Option<&Login>,
     ) -> impl Iterator<Item = &'a Rule> + Clone {
         let of = |who: &str| known.rules.get(who).map(Vec::as_slice).unwrap_or_default();
-        let own = login.and_then(|login| login.account.as_deref()).map(|name| of(&fold(name)));
+        let own = login.and_then(Login::account).map(|name| of(&fold(name)));
         own.unwrap_or_default().iter().chain(of(EVERYONE)).chain(self.default(known))
     }
 
@@ -279,12 +293,9 @@ impl Access {
             return &[];
         }
         let everyone = known.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
-        let may_all = match self.strangers {
-            _ if everyone.iter().any(|rule| rule.subject == ALL[0].subject) => false,
-            Strangers::MayAll => true,
-            Strangers::MayAllAtFirst => !known.has_accounts(),
-            Strangers::MayNothing => false,
-        };
+        let may_all = self.anonymous == AnonymousPolicy::Open
+            && !known.has_accounts()
+            && !everyone.iter().any(|rule| rule.subject == ALL[0].subject);
         if may_all {
             &*ALL
         } else {
@@ -318,7 +329,7 @@ impl Access {
         };
         if let Some(part) = widest {
             message += &format!("; {} is allowed", quote(&part.to_string()));
-        } else if login.is_none_or(|login| login.account.is_none()) {
+        } else if login.and_then(Login::account).is_none() {
             message += "; log in first";
         }
         Refusal::new(Code::NotAllowed, message)
@@ -336,7 +347,7 @@ impl Access {
         let first = tokens.next();
         if right == Right::Write {
             // Whoever may read something may answer to it.
-            return match first {
+            return match first.filter(|_| tokens.next().is_some()) {
                 Some("inbox") if self.may_something(login, Some(Right::Read)) => Ok(()),
                 Some("inbox") => refused("you may not publish to inboxes; log in first"),
                 _ => refused(
@@ -348,11 +359,12 @@ impl Access {
         match first {
             Some("sys" | "dead") => {
                 let known = self.known.read();
-                if known.is_admin(login) || !known.has_accounts() && self.strangers != Strangers::MayNothing {
+                if known.is_admin(login) || !self.default(&known).is_empty() {
                     return Ok(());
                 }
                 refused("channels that start with $ are for admins")
             }
+            Some("inbox") if !self.may_something(login, None) => self.check_any_right(login),
             Some("inbox") if tokens.next() == Some(&id) && tokens.next().is_some() => Ok(()),
             Some("inbox") => refused(format!("a client may subscribe only to its own inbox: $inbox.{id}.>")),
             _ => refused("the hub's own channels start with $sys, $dead or $inbox"),
@@ -373,6 +385,20 @@ impl Access {
             && (known.has_admins_account(login) || self.rules_of(&known, login).any(gives))
     }
 
+    /// Checks that at least one rule grants the caller a right.
+    ///
+    /// # Errors
+    /// `not-allowed` otherwise.
+    pub fn check_any_right(&self, login: Option<&Login>) -> Result<(), Refusal> {
+        if self.may_something(login, None) {
+            return Ok(());
+        }
+        match login.and_then(Login::account) {
+            Some(name) => refused(format!("{name} has no rights; an admin can grant some with allow")),
+            None => refused("this hub is for people with an account; log in first"),
+        }
+    }
+
     /// Whether a caller may do `what`, which only admins may.
     pub fn may_operate(&self, login: Option<&Login>, what: &str) -> Result<(), Refusal> {
         if self.is_admin(login) {
@@ -391,33 +417,22 @@ impl Access {
         self.known.read().token_of(login).is_some()
     }
 
-    /// Whether there are accounts.
+    /// Returns whether an account was ever created. Deleting the last account does not open the hub again.
     pub fn has_accounts(&self) -> bool {
         self.known.read().has_accounts()
     }
 
     /// Whether there is an admin who is not called this. Otherwise nobody could change anything.
     pub fn has_admin_beside(&self, name: &str) -> bool {
-        let known = self.known.read();
-        let is_admin = |entry: &Entry| match entry {
-            Entry::Account { name: other, role, .. } => {
-                *role == Role::Admin && !other.eq_ignore_ascii_case(name)
-            }
-            _ => false,
-        };
-        let has_admin = known.records.all("account/").any(|(_, entry)| is_admin(entry));
-        has_admin
+        self.records()
+            .accounts()
+            .any(|other| other.role == Role::Admin && !other.name.eq_ignore_ascii_case(name))
     }
 
     /// Whether somebody may do something, and why.
     pub fn why(&self, who: &str, right: Right, subject: &Subject) -> (bool, String) {
         let known = self.known.read();
-        let login = (who != EVERYONE).then(|| Login {
-            number: 0,
-            account: Some(who.into()),
-            token: None,
-            usage: None,
-        });
+        let login = known.records.account(who).map(|account| self.login(account.password_principal()));
         if known.is_admin(login.as_ref()) {
             return (true, format!("{who} is an admin"));
         }
@@ -463,77 +478,23 @@ impl Access {
         )
     }
 
-    /// Whether a name is reserved for the connections of an account.
-    pub fn is_reserved(&self, name: &ClientName, login: Option<&Login>) -> bool {
-        let own = login.and_then(|login| login.account.as_deref());
-        let is_own = own.is_some_and(|own| own.eq_ignore_ascii_case(name.as_str()));
-        !is_own && self.is_account(name.as_str())
+    /// Checks that a caller may use a display name, and returns whether the name is reserved for the caller's account.
+    ///
+    /// # Errors
+    /// `name-taken` if another account has, or had, this name or a confusable one.
+    pub fn check_name(&self, name: &ClientName, login: Option<&Login>) -> Result<bool, Refusal> {
+        let known = self.known.read();
+        let Some(holder) = known.reserved.holder(name.as_str()) else { return Ok(false) };
+        if login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(holder)) {
+            return Ok(true);
+        }
+        let message = format!("{name} is taken: it is the name of an account, or too similar to one");
+        Err(Refusal::new(Code::NameTaken, message))
     }
 
     /// Whether there is an account with this name.
     pub fn is_account(&self, name: &str) -> bool {
         !self.is_plain() && self.known.read().records.get(&records::account(name)).is_some()
-    }
-
-    /// The login for a token, if there is one. It may have ended.
-    pub fn token(&self, text: &str) -> Option<Login> {
-        if self.operator.matches(text) {
-            return Some(self.own_login());
-        }
-        let hash = secrets::hash_token(text.trim());
-        let id = secrets::id_of(&hash);
-        let account = match self.known.read().records.get(&records::token(id))? {
-            Entry::Token { account, hash: known, .. } if secrets::is_same(known, &hash) => account.clone(),
-            _ => return None,
-        };
-        Some(self.login(Some(account.into()), Some(id.into())))
-    }
-
-    /// The hash of an account's password, and the account's name as it is written.
-    pub fn password(&self, name: &str) -> Option<(String, Arc<str>)> {
-        match self.known.read().records.get(&records::account(name))? {
-            Entry::Account { name, password: Some(hash), .. } => Some((hash.clone(), name.as_str().into())),
-            _ => None,
-        }
-    }
-
-    /// A new login.
-    pub fn login(&self, account: Option<Arc<str>>, token: Option<Arc<str>>) -> Login {
-        Login { number: self.last_login.fetch_add(1, Ordering::Relaxed) + 1, account, token, usage: None }
-    }
-
-    /// The login of the server itself, which may do everything.
-    pub fn own_login(&self) -> Login {
-        self.login(None, Some(OPERATOR.into()))
-    }
-
-    /// The record of a token's use, if the last one is old enough.
-    pub fn note_use(&self, login: &Login, now_ms: i64) -> Option<(String, Record)> {
-        let id = login.token.as_deref().filter(|_| login.account.is_some())?;
-        let (key, known) = (records::used(id), self.known.read());
-        let is_recent = known.records.at_ms(&key).is_some_and(|at_ms| now_ms - at_ms < USED_EVERY_MS);
-        (!is_recent).then_some((key, Record { at_ms: now_ms, entry: Some(Entry::Used) }))
-    }
-
-    /// Whether a connection may stay: nobody has deleted its account or token, or banned it.
-    pub fn standing(&self, login: &Login, addr: Option<IpAddr>, now_ms: i64) -> Result<(), Refusal> {
-        let known = self.known.read();
-        if let Some(addr) = addr {
-            known.is_welcome(&addr.to_canonical().to_string(), now_ms)?;
-        }
-        let Some(account) = login.account.as_deref() else { return Ok(()) };
-        if known.records.get(&records::account(account)).is_none() {
-            return refused(format!("the account {account} was deleted"));
-        }
-        known.is_welcome(account, now_ms)?;
-        let Some(id) = login.token.as_deref() else { return Ok(()) };
-        match known.records.get(&records::token(id)) {
-            Some(Entry::Token { expires_ms: Some(at_ms), .. }) if *at_ms <= now_ms => {
-                refused("your token has expired")
-            }
-            Some(_) => Ok(()),
-            None => refused("your token was revoked"),
-        }
     }
 
     /// Counts one more connection of a user, an account or an address, if that is limited.
@@ -556,7 +517,7 @@ impl Access {
             return Ok(None);
         }
         let usage = self.enter(&attempts::network(addr).to_string(), now)?;
-        Ok(usage.map(|usage| Login { number: 0, account: None, token: None, usage: Some(usage) }))
+        Ok(usage.map(|usage| Login { number: 0, principal: Principal::Anonymous, usage: Some(usage) }))
     }
 
     /// Whether an address may connect.
@@ -569,18 +530,17 @@ impl Access {
 
     /// When the next token ends, in milliseconds since 1970.
     pub fn next_end(&self, now_ms: i64) -> Option<i64> {
-        let known = self.known.read();
-        let tokens = known.records.all("token/").filter_map(|(_, entry)| match entry {
-            Entry::Token { expires_ms, .. } => *expires_ms,
-            _ => None,
-        });
-        tokens.filter(|at_ms| *at_ms > now_ms).min()
+        self.records()
+            .tokens()
+            .filter_map(|(_, token)| token.expires_ms)
+            .filter(|at_ms| *at_ms > now_ms)
+            .min()
     }
 }
 
 impl Known {
     fn has_accounts(&self) -> bool {
-        self.records.all("account/").next().is_some()
+        !self.reserved.is_empty()
     }
 
     /// Whether the caller is an admin, and its token may do as much as its account.
@@ -589,23 +549,22 @@ impl Known {
     }
 
     fn has_admins_account(&self, login: Option<&Login>) -> bool {
-        let Some(login) = login else { return false };
-        match login.account.as_deref() {
-            None => login.token.as_deref() == Some(OPERATOR),
-            Some(name) => {
-                let account = self.records.get(&records::account(name));
-                matches!(account, Some(Entry::Account { role: Role::Admin, .. }))
+        match login.map(|login| &login.principal) {
+            Some(Principal::Operator) => true,
+            Some(Principal::Account(id, _)) => {
+                self.records.account(&id.name).is_some_and(|account| account.role == Role::Admin)
             }
+            _ => false,
         }
     }
 
-    /// What the caller's token can do, if that is less than its account. Nothing, if it was revoked.
+    /// Returns the rules that narrow the rights of the caller's account. A revoked principal has an empty list.
     fn token_of(&self, login: Option<&Login>) -> Option<&[Rule]> {
-        let login = login.filter(|login| login.account.is_some())?;
-        match self.records.get(&records::token(login.token.as_deref()?)) {
-            Some(Entry::Token { can, .. }) => can.as_deref(),
-            _ => Some(&[]),
+        let principal = &login?.principal;
+        if self.records.check_current(principal).is_err() {
+            return Some(&[]);
         }
+        self.records.token(principal.token()?)?.can.as_deref()
     }
 
     fn is_welcome(&self, whom: &str, now_ms: i64) -> Result<(), Refusal> {

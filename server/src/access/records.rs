@@ -2,6 +2,7 @@
 //! Of two records with one key, the later one counts, and that something was deleted is a record too. So the servers
 //! agree, in whatever order they hear of changes. Pure; [`super::Access`] decides by them.
 
+use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::access::{Access, Rule};
 use hubbub_shared::names::fold;
 use serde::{Deserialize, Serialize};
@@ -20,31 +21,99 @@ pub enum Role {
     Admin,
 }
 
+/// A stored account.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Account {
+    /// Its name, as it was spelled at creation.
+    pub name: String,
+    /// Its role.
+    pub role: Role,
+    /// The Argon2id hash of its password, if it has one.
+    pub password: Option<String>,
+    /// See [`AccountId::serial`].
+    #[serde(default)]
+    pub serial: u64,
+    /// 0 for the first password, and a random number for each later one.
+    #[serde(default)]
+    pub password_version: u64,
+}
+
+impl Account {
+    /// Returns the account's id.
+    pub fn id(&self) -> AccountId {
+        AccountId { name: self.name.as_str().into(), serial: self.serial }
+    }
+
+    /// Returns the principal that the current password authenticates.
+    pub fn password_principal(&self) -> Principal {
+        Principal::Account(self.id(), Credential::Password(self.password_version))
+    }
+
+    /// Sets the password hash, which revokes the previous password.
+    pub fn set_password(&mut self, hash: String) {
+        if self.password.replace(hash).is_some() {
+            self.password_version = fastrand::u64(1..);
+        }
+    }
+}
+
+/// A stored token.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Token {
+    /// The name of its account.
+    pub account: String,
+    /// The SHA-256 of its secret, in hexadecimal.
+    pub hash: String,
+    /// A description for lists.
+    pub label: String,
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<i64>,
+    /// The rules that narrow its account's rights, if any.
+    pub can: Option<Vec<Rule>>,
+    /// The [`AccountId::serial`] of its account.
+    #[serde(default)]
+    pub serial: u64,
+    /// The principal that created it. Version 0.2 did not record one.
+    #[serde(default)]
+    pub issued_by: Option<Principal>,
+    /// Whether it was a login session that has ended. It no longer authenticates, but its schedules, and the tokens
+    /// that it created for other accounts, stay valid until the password changes.
+    #[serde(default)]
+    pub logged_out: bool,
+}
+
+impl Token {
+    fn account_id(&self) -> AccountId {
+        AccountId { name: self.account.as_str().into(), serial: self.serial }
+    }
+
+    /// Returns the principal that this token, stored under `id`, authenticates.
+    pub fn principal(&self, id: &str) -> Principal {
+        Principal::Account(self.account_id(), Credential::Token(id.into()))
+    }
+
+    /// Returns the principal that created it. If none was recorded, it counts as derived from the account's password.
+    pub fn issuer(&self) -> Principal {
+        let password = || Principal::Account(self.account_id(), Credential::Password(0));
+        self.issued_by.clone().unwrap_or_else(password)
+    }
+
+    /// Returns whether it is a login session: it has all the rights of its account, and was exchanged for its password.
+    pub fn is_session(&self) -> bool {
+        self.can.is_none()
+            && matches!(self.issuer(), Principal::Account(id, Credential::Password(_)) if id == self.account_id())
+    }
+}
+
 /// One thing that was decided.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Entry {
     /// An account.
-    Account {
-        /// Its name, as it was written.
-        name: String,
-        /// Its role.
-        role: Role,
-        /// The hash of its password, if it has one.
-        password: Option<String>,
-    },
+    Account(Account),
     /// A token of an account.
-    Token {
-        /// The account.
-        account: String,
-        /// The SHA-256 of the token, in hexadecimal.
-        hash: String,
-        /// What it is for.
-        label: String,
-        /// When it ends, in milliseconds since 1970.
-        expires_ms: Option<i64>,
-        /// If it may do less than its account: what.
-        can: Option<Vec<Rule>>,
-    },
+    Token(Token),
+    /// The owner of a consumer group.
+    GroupOwner(Principal),
     /// A token was used.
     Used,
     /// What an account, or everyone, may do with a subject.
@@ -53,6 +122,9 @@ pub enum Entry {
     Message {
         /// Who sent it.
         from: String,
+        /// The namespace of the sender, for its quota.
+        #[serde(default)]
+        sender: String,
         /// The payload, as it was written.
         payload: String,
         /// Whether that is JSON.
@@ -101,6 +173,11 @@ pub fn ban(whom: &str) -> String {
     format!("ban/{}", fold(whom))
 }
 
+/// Returns the key of a consumer group's owner.
+pub fn group(name: &str, pattern: &str) -> String {
+    format!("group/{name}/{pattern}")
+}
+
 /// The keys of the messages that wait for an account begin like this.
 pub fn inbox(account: &str) -> String {
     format!("inbox/{}/", fold(account))
@@ -143,10 +220,36 @@ impl Records {
         self.all(prefix).map(move |(rest, _)| format!("{prefix}{rest}"))
     }
 
-    /// The ids of an account's tokens.
-    pub fn tokens_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let is_own = |entry: &Entry| matches!(entry, Entry::Token { account, .. } if account.eq_ignore_ascii_case(name));
-        self.all("token/").filter(move |(_, entry)| is_own(entry)).map(|(id, _)| id)
+    /// Looks up an account by name, in any case.
+    pub fn account(&self, name: &str) -> Option<&Account> {
+        match self.get(&account(name))? {
+            Entry::Account(account) => Some(account),
+            _ => None,
+        }
+    }
+
+    /// Iterates over all accounts.
+    pub fn accounts(&self) -> impl Iterator<Item = &Account> {
+        self.all("account/").filter_map(|(_, entry)| match entry {
+            Entry::Account(account) => Some(account),
+            _ => None,
+        })
+    }
+
+    /// Looks up a token by id.
+    pub fn token(&self, id: &str) -> Option<&Token> {
+        match self.get(&token(id))? {
+            Entry::Token(token) => Some(token),
+            _ => None,
+        }
+    }
+
+    /// Iterates over all tokens, with their ids.
+    pub fn tokens(&self) -> impl Iterator<Item = (&str, &Token)> {
+        self.all("token/").filter_map(|(id, entry)| match entry {
+            Entry::Token(token) => Some((id, token)),
+            _ => None,
+        })
     }
 
     /// Some records after a key, also of what was deleted.

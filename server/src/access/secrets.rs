@@ -32,6 +32,12 @@ pub fn hash_token(token: &str) -> String {
     Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Derives an identifier of 32 hexadecimal digits from several strings, by truncated SHA-256.
+pub fn digest(parts: &[&str]) -> String {
+    let hash = parts.iter().fold(Sha256::new(), |hash, part| hash.chain_update(part).chain_update([0xff]));
+    format!("{:032x}", hash.finalize().iter().fold(0, |id: u128, byte| id << 8 | u128::from(*byte)))
+}
+
 /// The id of a token, by its hash.
 pub fn id_of(hash: &str) -> &str {
     &hash[..ID.min(hash.len())]

@@ -2,9 +2,8 @@
 //! affect `truncated`. It never authorizes anything but reading a list.
 
 use super::Access;
-use hubbub_hub::Login;
+use hubbub_hub::{Login, Principal};
 use hubbub_shared::access::Kind;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The rows that one caller may see. The default hides nothing.
@@ -14,13 +13,6 @@ pub struct View {
     login: Option<Arc<Login>>,
 }
 
-/// Identifies the caller of a [`View`] to another server. Contains no secret.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Viewer {
-    account: Option<String>,
-    token: Option<String>,
-}
-
 impl View {
     /// Creates the view of a caller on this server.
     pub fn new(access: &Arc<Access>, login: Option<Arc<Login>>) -> View {
@@ -28,18 +20,15 @@ impl View {
     }
 
     /// Creates the view of a caller on another server.
-    pub fn remote(access: &Arc<Access>, viewer: Viewer) -> View {
-        let login = access.login(viewer.account.map(Arc::from), viewer.token.map(Arc::from));
-        View::new(access, Some(Arc::new(login)))
+    pub fn remote(access: &Arc<Access>, viewer: Principal) -> View {
+        View::new(access, Some(Arc::new(access.login(viewer))))
     }
 
     /// Returns the argument for [`View::remote`], or `None` if other servers need not filter.
-    pub fn viewer(&self) -> Option<Viewer> {
+    pub fn viewer(&self) -> Option<Principal> {
         let login = self.login.as_deref();
-        (!self.access.as_ref()?.is_admin(login)).then(|| Viewer {
-            account: login.and_then(|login| login.account.as_deref()).map(String::from),
-            token: login.and_then(|login| login.token.as_deref()).map(String::from),
-        })
+        (!self.access.as_ref()?.is_admin(login))
+            .then(|| login.map(|login| login.principal.clone()).unwrap_or_default())
     }
 
     /// Returns whether the caller may see a channel, a service or a person.

@@ -5,10 +5,10 @@
 use super::groups;
 use super::lists::{self, Listing};
 use super::schedules;
-use crate::access::{Access, View, Viewer};
+use crate::access::{Access, View};
 use crate::services::{Finish, Finished, LookUp, Services};
 use hubbub_hub::once::Taken;
-use hubbub_hub::{Batch, Client, Hub, Since, Stamp};
+use hubbub_hub::{Batch, Client, Hub, Principal, Since, Stamp};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{Direct, Payload};
 use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_RECIPIENTS};
@@ -85,8 +85,8 @@ pub enum Question {
     Cancel {
         /// Its id.
         id: MessageId,
-        /// Who asks for it, unless that is an operator.
-        by: Option<String>,
+        /// The client that asks.
+        by: schedules::Canceller,
     },
     /// Groups with acknowledgement.
     Groups,
@@ -102,7 +102,7 @@ pub enum Question {
     /// Answered when everything sent before has arrived.
     Sync,
     /// A list, restricted to the rows that a caller may see.
-    Filtered(Viewer, Box<Question>),
+    Filtered(Principal, Box<Question>),
 }
 
 /// Messages with keys that a server knows.
@@ -214,6 +214,7 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
         Question::Filtered(viewer, question) => (*question, View::remote(access, viewer)),
         question => (question, View::default()),
     };
+    let access = access.clone();
     Ok(match question {
         Question::Filtered(..) => return Err(Refusal::bad_argument("a list has at most one filter")),
         Question::Clients { state, matching, limit } => listed(lists::clients(&state, matching, limit, view)),
@@ -262,7 +263,7 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
             listed(schedules::schedules(matching.as_deref().map(Pattern::parse).transpose()?, view))
         }
         Question::Cancel { id, by } => Box::new(move |hub, services, _| {
-            let found = match schedules::cancel(hub, id, by.as_deref()) {
+            let found = match schedules::cancel(hub, &access, id, &by) {
                 Ok(found) => found,
                 Err(refusal) => return Some(Err(refusal)),
             };

@@ -2,15 +2,16 @@
 //! cancelling. Called for a client ([`crate::operations`]) or for another server ([`super::questions`]).
 
 use super::lists::{cut, Listing, May, Merge, Rows, LOOK};
-use crate::access::View;
-use hubbub_hub::{Hub, Scheduled, Stamp};
-use hubbub_shared::access::Kind as About;
+use crate::access::{Access, View};
+use hubbub_hub::{Hub, Principal, Scheduled, Stamp, UNNAMED};
+use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::encoding::json;
 use hubbub_shared::limits::MAX_LIST_ROWS;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Reply, ScheduleInfo, SchedulesReply};
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 /// Rows that are made at a time. A guess.
@@ -85,12 +86,31 @@ impl Merge for SchedulesReply {
     }
 }
 
-/// Cancels a schedule of this server, for the client with this name, or for an operator if there is none. Returns
-/// whether it was there. It is still on disk.
-pub fn cancel(hub: &Hub, id: MessageId, by: Option<&str>) -> Result<bool, Refusal> {
+/// The client that asks to cancel a schedule.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Canceller {
+    /// Its display name, which only tells anonymous clients apart.
+    pub name: String,
+    /// Its principal.
+    pub principal: Principal,
+}
+
+/// Removes a schedule from this server's memory, but not from its database. Returns whether it existed.
+///
+/// # Errors
+/// `not-allowed` unless the client is an admin, or owns the schedule and may write to its channel.
+pub fn cancel(hub: &Hub, access: &Access, id: MessageId, by: &Canceller) -> Result<bool, Refusal> {
     let mut schedules = hub.schedules.lock();
     let Some(one) = schedules.get(id) else { return Ok(false) };
-    if by.is_some_and(|name| !one.is_of(name)) {
+    let login = access.login(by.principal.clone());
+    access.may(Some(&login), None, Right::Write, About::Channel, &one.channel)?;
+
+    let is_own = match access.schedule_owner(one.principal.as_ref(), &one.from) {
+        // A generated name ends with its connection, so any writer may cancel these.
+        Principal::Anonymous => one.from.eq_ignore_ascii_case(&by.name) || one.from.starts_with(UNNAMED),
+        owner => owner.namespace() == by.principal.namespace(),
+    };
+    if !is_own && !access.is_admin(Some(&login)) {
         let message = format!("{} has scheduled this; only {0} and operators can cancel it", one.from);
         return Err(Refusal::new(Code::NotAllowed, message));
     }

@@ -4,19 +4,19 @@
 use super::context::{done, in_parts, moment, short_text, Asker, Call, Caller, Outcome, Result, Server};
 use super::durable::answered;
 use super::slow::Slow;
-use crate::access::records::{self, Entry, Record, Role, EVERYONE};
+use crate::access::records::{self, Account, Entry, Record, Role, Token, EVERYONE};
 use crate::access::rules::sort;
 use crate::access::{hash_password, new_token};
 use crate::store::Job;
-use hubbub_hub::{Batch, Client, Farewell, Hub, Stamp, UNNAMED};
+use hubbub_hub::{Batch, Client, Farewell, Hub, Login, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
 use hubbub_shared::command::Command;
-use hubbub_shared::encoding::{Out, Payload};
-use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_TOKEN_RULES, MIN_PASSWORD};
+use hubbub_shared::encoding::Out;
+use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MIN_PASSWORD};
 use hubbub_shared::names::{client_str, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{
-    AccessReply, AccountInfo, BanInfo, DecisionReply, Done, MsgReply, Reply, RuleInfo, TokenInfo, TokenReply,
+    AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
 };
 use hubbub_store::{Error, Transaction};
 use std::borrow::Cow;
@@ -26,9 +26,6 @@ use std::sync::Arc;
 
 /// The longest password. A guess: hashing takes as long for this.
 const MAX_PASSWORD: usize = 1_000;
-/// Messages that may wait for somebody who is away, and the bytes of each. A guess: every server has them in memory.
-const MAX_KEPT: usize = 100;
-const MAX_KEPT_BYTES: usize = 16 << 10;
 /// Tokens of one account. A guess: one for each machine and script of a person.
 const MAX_TOKENS: usize = 200;
 
@@ -42,7 +39,11 @@ impl Server {
 }
 
 /// Takes decisions, and replies when they are on disk. A key without an entry is deleted.
-fn decide(asker: Asker<'_>, changes: Vec<(String, Option<Entry>)>, reply: Reply) -> Result<Outcome> {
+pub(super) fn decide(
+    asker: Asker<'_>,
+    changes: Vec<(String, Option<Entry>)>,
+    reply: Reply,
+) -> Result<Outcome> {
     let Asker { server, caller, id, batch } = asker;
     let Some(store) = &server.store else {
         let message =
@@ -50,23 +51,31 @@ fn decide(asker: Asker<'_>, changes: Vec<(String, Option<Entry>)>, reply: Reply)
         return Err(Refusal::new(Code::Storage, message));
     };
     let now_ms = batch.now.unix_ms;
-    let is_new = changes.iter().any(|(_, entry)| entry.is_some());
+    let is_new =
+        changes.iter().any(|(key, entry)| entry.is_some() && server.access.records().get(key).is_none());
     if is_new && !server.access.has_room(now_ms, server.access.is_admin(caller.login.as_deref())) {
         let message = "there are too many accounts, tokens, rules and waiting messages";
         return Err(Refusal::new(Code::TooMany, message));
     }
     let client = caller.client()?.clone();
-    let known = server.access.records();
-    // Later than what it replaces, even if the clock of the server that decided that is ahead.
-    let at_ms = |key: &str| now_ms.max(known.at_ms(key).map_or(0, |at_ms| at_ms + 1));
-    let records: Vec<_> =
-        changes.into_iter().map(|(key, entry)| (key.clone(), Record { at_ms: at_ms(&key), entry })).collect();
-    drop(known);
-    server.access.take(records.clone());
+    let may_revoke = changes.iter().any(|(key, _)| {
+        (key.starts_with("account/") || key.starts_with("token/"))
+            && server.access.records().get(key).is_some()
+    });
+    let mut records = server.access.apply(changes, now_ms);
+    if may_revoke {
+        let orphans = server.access.records().orphaned_tokens();
+        records
+            .extend(server.access.apply(orphans.iter().flat_map(|id| token_deletion(id)).collect(), now_ms));
+    }
     client.pending_commands.fetch_add(1, Ordering::AcqRel);
     let reply = Some((client, id.map(Into::into), reply));
     store.write(Box::new(Decided { records, reply }));
     Ok(Outcome::Later)
+}
+
+fn token_deletion(id: &str) -> [(String, Option<Entry>); 2] {
+    [(records::token(id), None), (records::used(id), None)]
 }
 
 /// Records on their way to the disk.
@@ -155,10 +164,10 @@ fn check_password(password: &str) -> Result<()> {
     Err(Refusal::bad_argument(format!("a password has {MIN_PASSWORD} to {MAX_PASSWORD} bytes")))
 }
 
-fn existing(server: &Server, name: &str) -> Result<Entry> {
+fn existing(server: &Server, name: &str) -> Result<Account> {
     let missing =
         || Refusal::new(Code::NoSuchClient, format!("there is no account {}; access lists all", quote(name)));
-    server.access.records().get(&records::account(name)).cloned().ok_or_else(missing)
+    server.access.records().account(name).cloned().ok_or_else(missing)
 }
 
 pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
@@ -175,57 +184,72 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
             let message = format!("{name} is the only admin; make somebody else an admin first");
             return Err(Refusal::new(Code::NotAllowed, message));
         }
-        let known = server.access.records();
-        let mut deleted = vec![key];
-        deleted.extend(known.tokens_of(&name).map(records::token));
-        deleted.extend(known.keys(&records::rule(&name, "")));
-        deleted.extend(known.keys(&records::inbox(&name)));
-        drop(known);
-        let reply = Reply::Done(Done { said: format!("deleted {name}") });
-        return decide(call.asker(), deleted.into_iter().map(|key| (key, None)).collect(), reply);
+        let mut changes = vec![(key, None)];
+        changes.extend(cascade(server, &name));
+        return decide(call.asker(), changes, Reply::Done(Done { said: format!("deleted {name}") }));
     }
-    let known = match existing(server, &name) {
-        Ok(_) if action == Some("add") => {
-            let message = format!("there is an account {name} already; change changes it");
-            return Err(Refusal::new(Code::NameTaken, message));
-        }
-        Err(refusal) if action == Some("change") => return Err(refusal),
-        known => known.ok(),
-    };
-    let (known_role, known_password) = match known {
-        Some(Entry::Account { role, password, .. }) => (role, password),
-        _ => (Role::User, None),
-    };
-    let role = match command.choice("role", &["user", "admin"])? {
-        Some("admin") => Role::Admin,
-        Some(_) => Role::User,
-        None => known_role,
-    };
-    if role == Role::User && !server.access.has_admin_beside(&name) {
-        server.access.may_operate(call.caller.login.as_deref(), "changing accounts")?;
-        let message = "the first account must be an admin: add role=admin";
-        return Err(Refusal::new(Code::NotAllowed, message));
-    }
+    let is_new = action == Some("add");
+    let role = command.choice("role", &["user", "admin"])?;
+    let role = role.map(|role| if role == "admin" { Role::Admin } else { Role::User });
+    edited_account(server, &name, is_new, role)?;
     let rules = can(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
     let rules: Vec<_> = rules
         .into_iter()
         .map(|rule| (records::rule(&name, &rule.subject.to_string()), Some(Entry::Rule(rule.access))))
         .collect();
     check_rule_count(server, &name, rules.iter().map(|(key, _)| key))?;
-    let said = format!("{} {name}", if action == Some("add") { "added" } else { "changed" });
-    let entries = move |asker: &Asker<'_>, password| {
+    let said = format!("{} {name}", if is_new { "added" } else { "changed" });
+    let entries = move |asker: &Asker<'_>, password: Option<String>| {
         asker.server.access.may_operate(asker.caller.login.as_deref(), "changing accounts")?;
-        let account = (key.clone(), Some(Entry::Account { name: name.clone(), role, password }));
-        Ok(std::iter::once(account).chain(rules.clone()).collect())
+        // The account may have changed while the password was hashed.
+        let mut account = edited_account(asker.server, &name, is_new, role)?;
+        let mut changes = if is_new { cascade(asker.server, &name) } else { Vec::new() };
+        changes.retain(|(key, _)| rules.iter().all(|(rule, _)| rule != key));
+        if let Some(hash) = password {
+            account.set_password(hash);
+        }
+        changes.push((key.clone(), Some(Entry::Account(account))));
+        changes.extend(rules.clone());
+        Ok(changes)
     };
     match command.text("password")? {
         None => {
             let asker = call.asker();
-            let entries = entries(&asker, known_password)?;
+            let entries = entries(&asker, None)?;
             decide(asker, entries, Reply::Done(Done { said }))
         }
         Some(password) => with_password(&password, call, entries, said),
     }
+}
+
+/// Returns the account that `account add` or `account change` would store, before any new password is set.
+fn edited_account(server: &Server, name: &str, is_new: bool, role: Option<Role>) -> Result<Account> {
+    let mut account = if is_new {
+        let bare = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_ascii_lowercase();
+        let wanted = bare(name);
+        if let Some(other) = server.access.records().accounts().find(|other| bare(&other.name) == wanted) {
+            let message = format!("there is an account {} already; change changes it", other.name);
+            return Err(Refusal::new(Code::NameTaken, message));
+        }
+        let serial = fastrand::u64(1..);
+        Account { name: name.to_owned(), role: Role::User, password: None, serial, password_version: 0 }
+    } else {
+        existing(server, name)?
+    };
+
+    account.role = role.unwrap_or(account.role);
+    if account.role == Role::User && !server.access.has_admin_beside(name) {
+        return Err(Refusal::new(Code::NotAllowed, "the first account must be an admin: add role=admin"));
+    }
+    Ok(account)
+}
+
+/// Returns deletions for the rules, offline messages and ban that are stored under an account's name.
+fn cascade(server: &Server, name: &str) -> Vec<(String, Option<Entry>)> {
+    let known = server.access.records();
+    let (rules, inbox) = (records::rule(name, ""), records::inbox(name));
+    let ban = Some(records::ban(name)).filter(|key| known.get(key).is_some());
+    known.keys(&rules).chain(known.keys(&inbox)).chain(ban).map(|key| (key, None)).collect()
 }
 
 /// Hashes a password, and then takes the records that contain it.
@@ -246,108 +270,133 @@ fn with_password(
         let reply = Reply::Done(Done { said: said.clone() });
         // Rights may have changed meanwhile.
         let entries = entries(&asker, Some(hash));
-        Some(entries.and_then(|entries| decide(asker, entries, reply)))
+        Some(entries.and_then(|mut entries| {
+            keep_own_session(&asker, &mut entries);
+            decide(asker, entries, reply)
+        }))
     })
 }
 
-/// Keeps a message for an account until somebody logs in with it.
-pub(super) fn keep_message(call: Call<'_>, to: &str, payload: Payload<'_>) -> Result<Outcome> {
-    let prefix = records::inbox(to);
-    if payload.raw().len() > MAX_KEPT_BYTES || call.server.access.records().all(&prefix).count() >= MAX_KEPT {
-        let message = format!("{to} is away, and so much cannot wait for somebody; publish it to a channel");
-        return Err(Refusal::new(Code::TooMany, message));
+/// Limits the effect of changing one's own password. The caller's connection moves to the new password, and the tokens
+/// that the caller issued to other accounts no longer depend on the old one.
+fn keep_own_session(asker: &Asker<'_>, changes: &mut Vec<(String, Option<Entry>)>) {
+    let Asker { server, caller, .. } = asker;
+    let own = caller.principal().account();
+    let renewed = changes.iter().find_map(|(_, entry)| match entry {
+        Some(Entry::Account(account)) if Some(&account.id()) == own => Some(account.password_principal()),
+        _ => None,
+    });
+    let (Some(renewed), Some(client), Some(login)) = (renewed, &caller.client, &caller.login) else { return };
+
+    for (id, token) in server.access.records().tokens() {
+        if token.issuer().account() == own && token.principal(id).account() != own {
+            let token = Token { issued_by: Some(renewed.clone()), ..token.clone() };
+            changes.push((records::token(id), Some(Entry::Token(token))));
+        }
     }
-    let reply = Reply::Msg(MsgReply { delivered_to: Vec::new(), to: to.to_owned() });
-    if !call.server.hub.is_first(call.command.text("once")?.as_deref(), call.batch.now.instant)? {
-        return Ok(Outcome::Reply(reply));
-    }
-    let id = call.server.hub.channels.history.next_id(call.batch.now.unix_ms, 1);
-    let is_json = matches!(payload, Payload::Json(_));
-    let (from, payload) = (call.caller.name.to_string(), payload.raw().to_owned());
-    let entry = Entry::Message { from, payload, is_json };
-    decide(call.asker(), vec![(format!("{prefix}{id}"), Some(entry))], reply)
+    client.set_login(Arc::new(Login { usage: login.usage.clone(), ..server.access.login(renewed) }));
 }
 
 /// The caller's own account.
 fn own(caller: &Caller) -> Option<Arc<str>> {
-    caller.login.as_ref()?.account.clone()
+    Some(caller.principal().account()?.name.as_ref().into())
 }
 
 pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
     let nobody = || Refusal::new(Code::NotAllowed, "you have no account; log in first");
     let account = own(call.caller).ok_or_else(nobody)?;
-    if call.caller.login.as_ref().is_some_and(|login| login.token.is_some()) {
+    if call.caller.principal().token().is_some() {
         return Err(Refusal::new(Code::NotAllowed, "log in with your password to change it"));
     }
     let password = call.command.required("password")?;
-    let entries = move |asker: &Asker<'_>, password| match existing(asker.server, &account)? {
-        Entry::Account { name, role, .. } => {
-            Ok(vec![(records::account(&name), Some(Entry::Account { name, role, password }))])
+    let entries = move |asker: &Asker<'_>, password: Option<String>| {
+        asker.server.access.check_not_revoked(asker.caller.principal(), asker.batch.now.unix_ms)?;
+        let mut account = existing(asker.server, &account)?;
+        if let Some(hash) = password {
+            account.set_password(hash);
         }
-        _ => Err(Refusal::new(Code::NotAllowed, "you have no account")),
+        Ok(vec![(records::account(&account.name), Some(Entry::Account(account)))])
     };
     with_password(&password, call, entries, "changed your password".to_owned())
 }
 
 pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
-    let (server, command) = (call.server, call.command);
-    let mut of = command.required("of")?;
-    let is_creation = command.choice("action", &["create", "delete"])? == Some("create");
-    if !is_creation && of.starts_with("tk_") {
-        // Who has a token need not know its id.
-        of = crate::access::name_token(&of).0.into();
+    let of = call.command.required("of")?;
+    match call.command.choice("action", &["create", "delete"])? {
+        Some("create") => create_token(call, &of),
+        // A token can be named by its secret instead of its id.
+        _ if of.starts_with("tk_") => delete_token(call, &crate::access::name_token(&of).0),
+        _ => delete_token(call, &of),
     }
-    let account = if is_creation {
-        existing(server, &of)?;
-        of.to_string()
-    } else {
-        match server.access.records().get(&records::token(&of)) {
-            Some(Entry::Token { account, .. }) => account.clone(),
-            _ => {
-                return Err(Refusal::bad_argument(format!(
-                    "there is no token {}; access lists all",
-                    quote(&of)
-                )))
-            }
-        }
+}
+
+/// Checks that the caller may create and delete an account's tokens. Narrow tokens, and those of an account without a
+/// password, may not: they belong to scripts.
+fn may_manage_tokens(call: &Call<'_>, account: &str) -> Result<()> {
+    let (access, login) = (&call.server.access, call.caller.login.as_deref());
+    let is_own = own(call.caller).is_some_and(|own| own.eq_ignore_ascii_case(account));
+    if is_own && access.password(account).is_some() && !access.is_narrow(login) {
+        return Ok(());
+    }
+    access.may_operate(login, "a token of another account")
+}
+
+fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
+    may_manage_tokens(&call, name)?;
+    let (access, command, now_ms) = (&call.server.access, call.command, call.batch.now.unix_ms);
+    let Account { name: account, serial, .. } = existing(call.server, name)?;
+    let issuer = call.caller.principal().clone();
+
+    let is_usable = |token: &Token| {
+        token.account.eq_ignore_ascii_case(&account)
+            && !token.logged_out
+            && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms)
     };
-    // With a token that may do less, one could otherwise make one that may do more.
-    let is_own = own(call.caller).is_some_and(|own| own.eq_ignore_ascii_case(&account));
-    let login = call.caller.login.as_deref();
-    let token = login.and_then(|login| login.token.as_deref());
-    let gives_itself_up = !is_creation && token == Some(&of);
-    // Whoever has found a script's token must not keep a way in after it was revoked.
-    let is_script = server.access.password(&account).is_none();
-    if !gives_itself_up && (!is_own || is_script || server.access.is_narrow(login)) {
-        server.access.may_operate(login, "a token of another account")?;
-    }
-    // What is made with a token ends with it at the latest.
-    let end_of_own = match token.map(|id| server.access.records().get(&records::token(id)).cloned()) {
-        Some(Some(Entry::Token { expires_ms, .. })) => expires_ms,
-        _ => None,
-    };
-    if !is_creation {
-        let reply = Reply::Done(Done { said: format!("deleted the token {of}") });
-        let deleted = vec![(records::token(&of), None), (records::used(&of), None)];
-        return decide(call.asker(), deleted, reply);
-    }
-    if server.access.records().tokens_of(&account).count() >= MAX_TOKENS {
+    if access.records().tokens().filter(|(_, token)| is_usable(token)).count() >= MAX_TOKENS {
         let message = format!("{account} has {MAX_TOKENS} tokens already; delete those that nobody uses");
         return Err(Refusal::new(Code::TooMany, message));
     }
+    if access.records().issuers(&issuer).count() > MAX_TOKEN_DEPTH {
+        let message =
+            format!("a chain of tokens may be {MAX_TOKEN_DEPTH} long; log in with a password to create one");
+        return Err(Refusal::new(Code::TooMany, message));
+    }
+
     let label = short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
-    let expires_ms = end(command, "expires", call.batch.now.unix_ms)?;
-    let (token, expires_ms) = (new_token()?, expires_ms.into_iter().chain(end_of_own).min());
-    let (id, hash) = crate::access::name_token(&token);
-    let entry = Entry::Token {
+    let expires_ms = end(command, "expires", now_ms)?.into_iter().chain(access.expiry(&issuer)).min();
+    let secret = new_token()?;
+    let (id, hash) = crate::access::name_token(&secret);
+    let token = Token {
         account: account.clone(),
         hash,
         label,
         expires_ms,
         can: can(command, MAX_TOKEN_RULES)?,
+        serial,
+        issued_by: Some(issuer),
+        logged_out: false,
     };
-    let reply = Reply::Token(TokenReply { token, id: id.clone(), account });
-    decide(call.asker(), vec![(records::token(&id), Some(entry))], reply)
+    let changes = vec![(records::token(&id), Some(Entry::Token(token)))];
+    decide(call.asker(), changes, Reply::Token(TokenReply { token: secret, id, account }))
+}
+
+fn delete_token(call: Call<'_>, id: &str) -> Result<Outcome> {
+    if *call.caller.principal() == Principal::Anonymous {
+        return Err(Refusal::new(Code::NotAllowed, "log in to delete a token"));
+    }
+    let missing = || Refusal::bad_argument(format!("there is no token {}; access lists all", quote(id)));
+    let token = call.server.access.records().token(id).cloned().ok_or_else(missing)?;
+    let is_logout = call.caller.principal().token() == Some(id);
+    if !is_logout {
+        may_manage_tokens(&call, &token.account)?;
+    }
+
+    let changes = if is_logout && token.is_session() {
+        vec![(records::token(id), Some(Entry::Token(Token { logged_out: true, ..token })))]
+    } else {
+        token_deletion(id).into()
+    };
+    decide(call.asker(), changes, Reply::Done(Done { said: format!("deleted the token {id}") }))
 }
 
 pub(super) fn allow(call: Call<'_>) -> Result<Outcome> {
@@ -416,7 +465,7 @@ fn list(server: &Server, of: Option<&str>) -> Reply {
     let records = server.access.records();
     let mut reply = AccessReply::default();
     for (_, entry) in records.all("account/") {
-        if let Entry::Account { name, role, password } = entry {
+        if let Entry::Account(Account { name, role, password, .. }) = entry {
             if is_wanted(name) {
                 let role = if *role == Role::Admin { "admin" } else { "user" };
                 let info =
@@ -426,7 +475,7 @@ fn list(server: &Server, of: Option<&str>) -> Reply {
         }
     }
     for (id, entry) in records.all("token/") {
-        if let Entry::Token { account, label, expires_ms, can, .. } = entry {
+        if let Entry::Token(Token { account, label, expires_ms, can, logged_out: false, .. }) = entry {
             if is_wanted(account) {
                 reply.tokens.push(TokenInfo {
                     id: id.to_owned(),
@@ -462,7 +511,13 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     let name = command.required("name")?;
     client_str(&name)?;
     let reason = short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?;
-    let found = server.hub.clients.find(&name);
+    let mut found = server.hub.clients.find(&name);
+    if server.access.is_account(&name) {
+        // An account's connections may use other display names.
+        let is_own =
+            |client: &Arc<Client>| client.account().is_some_and(|own| own.eq_ignore_ascii_case(&name));
+        found = server.hub.clients.all().into_iter().filter(is_own).collect();
+    }
     if found.is_empty() {
         let message = format!("no client called {name} is connected to this server; clients lists all");
         return Err(Refusal::new(Code::NoSuchClient, message));

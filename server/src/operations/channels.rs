@@ -6,6 +6,7 @@ use super::context::{
 };
 use super::durable::when_kept;
 use super::groups::{self, terms};
+use super::ownership::{check_owner, with_is_unused};
 use super::replay::{not_for_groups, Replay};
 use super::{transfer, Server};
 use crate::cluster::lists::{self, LOOK};
@@ -49,27 +50,27 @@ pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
         }
         Some(time) => Some(Some(retention::parse(time).map_err(Refusal::bad_argument)?)),
     };
-    let is_kept = call.server.hub.channels.find(name).is_some_and(|channel| channel.kept().is_some());
-    let is_owner = |client: &Arc<Client>| call.server.hub.channels.is_owner(name, client);
-    if retention.is_some()
-        && is_kept
-        && !call.server.access.is_plain()
-        && !call.caller.client.as_ref().is_some_and(is_owner)
-    {
-        let what = "changing how long a channel is kept that you did not create";
-        call.server.access.may_operate(call.caller.login.as_deref(), what)?;
-    }
-    let by = call.caller.name.as_str();
-    let creator = creator(call.caller, call.server, name);
-    let is_new = call.server.keep(name, topic, retention, by, creator, call.batch)?;
-    let said = if is_new { format!("created {name}") } else { format!("{name} exists already") };
-    Ok(when_kept(call.asker(), name, Reply::Done(Done { said })))
+    let channel = name.to_owned();
+    with_is_unused(call, name, move |asker, is_unused| {
+        let (server, caller, name) = (asker.server, asker.caller, channel.as_str());
+        let current = server.hub.channels.find(name).and_then(|channel| channel.kept()??.retention);
+        // Repeating the current retention is no change, so scripts can run `create` every time.
+        let is_change = retention.is_some_and(|new| new.is_none() || new != current);
+        if is_change && !is_unused && !server.access.is_plain() {
+            check_owner(server, caller, name, "change its retention")?;
+        }
+
+        let creator = creator(caller, server, is_unused);
+        let is_new =
+            server.keep(name, topic.clone(), retention, caller.name.as_str(), creator, asker.batch)?;
+        let said = if is_new { format!("created {name}") } else { format!("{name} exists already") };
+        Ok(when_kept(asker, name, Reply::Done(Done { said })))
+    })
 }
 
 /// The caller, if the channels that it creates count towards its limits.
-fn creator(caller: &Caller, server: &Server, channel: &str) -> Option<Creator> {
+fn creator(caller: &Caller, server: &Server, is_owner: bool) -> Option<Creator> {
     let client = caller.client.as_ref().filter(|_| !server.access.is_admin(caller.login.as_deref()))?;
-    let is_owner = server.hub.channels.find(channel).is_none();
     Some(Creator { client: client.key, ip: client.addr.ip(), is_owner })
 }
 
@@ -88,11 +89,7 @@ pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
     let name = channel_str(&name)?;
     not_hubs_own(name, "delete")?;
     let channel = existing(&server.hub, name)?;
-    if !caller.client.as_ref().is_some_and(|client| server.hub.channels.is_owner(name, client)) {
-        server
-            .access
-            .may_operate(caller.login.as_deref(), "deleting a channel that you did not make with create")?;
-    }
+    check_owner(server, caller, name, "delete it")?;
     let known = channel.kept().flatten().map_or(0, |topic| topic.at_ms.saturating_add(1));
     let at_ms = batch.now.unix_ms.max(known);
     server.hub.channels.delete(name, at_ms);
@@ -153,7 +150,7 @@ pub(super) fn topic(call: Call<'_>) -> Result<Outcome> {
         not_hubs_own(&channel.name, "describe")?;
         call.caller.may(Right::Write, Kind::Channel, &channel.name, &call.server.access)?;
         let by = call.caller.name.as_str();
-        let creator = creator(call.caller, call.server, &channel.name);
+        let creator = creator(call.caller, call.server, false);
         call.server.keep(&channel.name, text, None, by, creator, call.batch)?;
     }
     let topic = existing(&call.server.hub, &name)?.topic();
@@ -191,7 +188,11 @@ impl super::Server {
         let login = client.login();
         new.iter().try_for_each(|subscription| {
             let pattern = subscription.pattern.as_str();
-            self.access.may(login.as_deref(), Some(client), Right::Read, Kind::Channel, pattern)
+            self.access.may(login.as_deref(), Some(client), Right::Read, Kind::Channel, pattern)?;
+            match (&subscription.group, subscription.terms) {
+                (Some(group), Some(_)) => self.may_join(login.as_deref(), &subscription.pattern, group),
+                _ => Ok(()),
+            }
         })
     }
 
@@ -214,9 +215,11 @@ impl super::Server {
         let before = if new.len() > 1 { client.subscriptions() } else { Vec::new() };
         batch.worked(new.len() * (SUBSCRIBED + client.subscription_count()));
         for (n, subscription) in new.iter().enumerate() {
-            if let Err(refusal) =
-                channels.subscribe_with(client, receiver, subscription.clone(), max, batch.now)
-            {
+            let mut subscription = subscription.clone();
+            if let (Some(group), None) = (&subscription.group, subscription.terms) {
+                subscription.group = Some(self.queue_group(client, &subscription.pattern, group));
+            }
+            if let Err(refusal) = channels.subscribe_with(client, receiver, subscription, max, batch.now) {
                 self.restore(client, &new[..n], &before, batch);
                 return Err(refusal);
             }

@@ -1,7 +1,8 @@
 //! Commands about clients: names, lists, and messages from one client to another.
 
-use super::access::keep_message;
 use super::context::{ask, done, gather, short_text, Call, Caller, Outcome, Result, Server};
+use super::idempotency::scoped_key;
+use super::offline::OfflineMessage;
 use super::payload;
 use crate::cluster::lists::{self, row_bytes, LOOK};
 use crate::cluster::questions::{self, Delivered, DirectFrom, Question};
@@ -12,7 +13,7 @@ use hubbub_hub::{seconds, Batch, Client, Stamp};
 use hubbub_shared::access::Kind as About;
 use hubbub_shared::encoding::{Direct, Out, Payload};
 use hubbub_shared::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN};
-use hubbub_shared::names::{is_hubs_own, quote, ClientName};
+use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{ClientInfo, ConnectedReply, IpReply, MsgReply, NameReply, Reply, TextReply};
 use serde::de::DeserializeOwned;
@@ -29,6 +30,7 @@ const MAX_LOOKS: usize = 10_000;
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
+        call.server.access.check_any_right(call.caller.login.as_deref())?;
         call.server.rename(call.caller, ClientName::parse(&name)?, call.batch)?;
     }
     Ok(Outcome::Reply(Reply::Name(NameReply { name: call.caller.name.to_string() })))
@@ -41,7 +43,8 @@ impl Server {
         if name == caller.name {
             return Ok(());
         }
-        hub.clients.rename(&client, name.clone(), self.access.is_account(name.as_str()))?;
+        let is_reserved = self.access.check_name(&name, client.login().as_deref())?;
+        hub.clients.rename(&client, name.clone(), is_reserved)?;
         let old = std::mem::replace(&mut caller.name, name);
         let mut others: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
         let mut looks = MAX_LOOKS;
@@ -225,12 +228,14 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let found = find(&call, &to);
     // Accounts are the same on all servers: where somebody was last does not matter.
     let account = to.split('@').next().unwrap_or_default();
+    let once = scoped_key(call.caller.principal(), &fold(account), call.command.text("once")?)?;
+    let offline = || OfflineMessage::new(call.caller, account, payload, once.clone());
     let is_nowhere = || account == to || is_away(&find(&call, account));
     if is_away(&found) && call.server.access.is_account(account) && is_nowhere() {
-        return keep_message(call, account, payload);
+        return offline().commit(call.asker());
     }
     let Found { name, here, there } = found?;
-    let once = call.command.text("once")?;
+    let offline = (!there.is_nobody() && call.server.access.is_account(account)).then(offline);
     let (hub, client) = (&call.server.hub, call.caller.client()?.clone());
     hub.counters.messages_in.add(1);
     client.messages_in.fetch_add(1, Ordering::Relaxed);
@@ -251,9 +256,16 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         at_ms: call.batch.now.unix_ms,
         payload: payload.raw().to_owned(),
         is_json: matches!(payload, Payload::Json(_)),
-        once: once.map(String::from),
+        once,
     });
-    ask(call.asker(), &question, there, move |mut from| sent(here, &mut from, &client))
+    let access = call.server.access.clone();
+    ask(call.asker(), &question, there, move |mut from| match (sent(here, &mut from, &client), offline) {
+        // None of the account's connections on other servers receives direct messages.
+        (Err(refusal), Some(offline)) if refusal.code == Code::NotAllowed => {
+            offline.write_behind(&access, from.hub, from.batch.now)
+        }
+        (result, _) => result,
+    })
 }
 
 /// The reply to a direct message. A connection or server that cannot take it is no failure if another one can.

@@ -8,7 +8,7 @@ use crate::cluster::ServerManager;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
-use hubbub_hub::{format, Batch, Client, Farewell, Hub, Login, Now};
+use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::Command;
 use hubbub_shared::duration;
@@ -135,6 +135,26 @@ impl Caller {
         Caller { name: client.name(), login: client.login(), client: Some(client) }
     }
 
+    /// Creates the caller for deferred work, such as a schedule or an MQTT will, at the time it runs.
+    ///
+    /// If an account has reserved `name` in the meantime, the caller gets another one.
+    ///
+    /// # Errors
+    /// `not-allowed` if the principal was revoked.
+    pub fn deferred(name: ClientName, login: Arc<Login>, access: &Access, now_ms: i64) -> Result<Caller> {
+        access.check_not_revoked(&login.principal, now_ms)?;
+        let name = match access.check_name(&name, Some(&login)) {
+            Ok(_) => name,
+            Err(refusal) => default_name(&login.principal).ok_or(refusal)?,
+        };
+        Ok(Caller { name, login: Some(login), client: None })
+    }
+
+    /// Returns the identity that the caller acts under.
+    pub fn principal(&self) -> &Principal {
+        self.login.as_ref().map_or(&Principal::Anonymous, |login| &login.principal)
+    }
+
     /// Whether it reads lines of text.
     pub fn speaks_text(&self) -> bool {
         self.client.as_ref().is_some_and(|client| *client.format() == format::TEXT)
@@ -166,6 +186,11 @@ impl Caller {
         let message = "this needs a connection that stays open";
         self.client.as_ref().ok_or_else(|| Refusal::new(Code::NotAllowed, message))
     }
+}
+
+/// Returns the name of a principal's account, or a generated name if it has no account.
+pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
+    principal.account().map_or_else(new_name, |account| ClientName::parse(&account.name).ok())
 }
 
 /// One command of one caller.

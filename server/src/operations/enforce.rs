@@ -1,15 +1,17 @@
 //! Makes decisions of admins felt at once: ends what somebody may no longer do. [`crate::app`] calls it for every client
 //! whenever rights have changed.
 
-use super::context::{Caller, Server};
-use hubbub_hub::{new_name, Batch, Client, Farewell};
+use super::context::{default_name, Caller, Server};
+use hubbub_hub::{Batch, Client, Farewell, UNNAMED};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::Out;
+use hubbub_shared::names::ClientName;
 use std::sync::Arc;
 
 impl Server {
     /// Closes a client that has just connected, if its address is banned or has too many connections.
     pub fn admit(&self, client: &Arc<Client>, batch: &mut Batch) {
+        client.allow_direct(self.access.may_something(None, None));
         let addr = client.addr.ip();
         let admitted = self.access.may_connect(addr, batch.now.unix_ms);
         match admitted.and_then(|()| self.access.stranger(addr, batch.now.instant)) {
@@ -30,7 +32,7 @@ impl Server {
 
     /// Closes a client that may not stay, and ends its subscriptions and services that are closed to it now.
     pub fn enforce(&self, client: &Arc<Client>, batch: &mut Batch) {
-        let Server { hub, services, access, .. } = self;
+        let Server { hub, access, .. } = self;
         let login = client.login();
         let now_ms = batch.now.unix_ms;
         let standing = match &login {
@@ -40,7 +42,23 @@ impl Server {
         if let Err(refusal) = standing {
             return hub.close(client, Farewell::Sent(refusal), batch);
         }
+        self.reauthorize(client, batch);
+    }
+
+    /// Takes from a client the subscriptions, jobs, services and name that its current principal may not have.
+    pub(super) fn reauthorize(&self, client: &Arc<Client>, batch: &mut Batch) {
+        let Server { hub, services, access, .. } = self;
+        let login = client.login();
+        let is_admitted = client.account().is_some() || access.may_something(login.as_deref(), None);
+        client.allow_direct(is_admitted && !access.is_narrow(login.as_deref()));
+
         self.enforce_subscriptions(client, batch);
+        let is_denied = |(pattern, group): &hubbub_hub::Key| {
+            !access.may_see(login.as_deref(), Kind::Channel, pattern.as_str())
+                || self.may_join(login.as_deref(), pattern, group).is_err()
+        };
+        hub.queues.requeue(client, is_denied, batch);
+
         for name in services.offered_by(client) {
             let may = access.may(login.as_deref(), Some(client), Right::Read, Kind::Service, &name);
             if may.is_err() && services.withdraw(client, &name).is_ok() {
@@ -48,11 +66,20 @@ impl Server {
                 hub.tell(client, &Out::Notice("access", &notice), 0, batch);
             }
         }
-        // The name may belong to an account now.
-        if access.is_reserved(&client.name(), login.as_deref()) {
-            if let Some(new) = new_name() {
-                let _ = self.rename(&mut Caller::new(client.clone()), new, batch);
-            }
+
+        let name = client.name();
+        if access.check_name(&name, login.as_deref()).is_err()
+            || !is_admitted && !name.as_str().starts_with(UNNAMED)
+        {
+            self.assign_name(client, default_name(&client.principal()), batch);
         }
+    }
+
+    /// Gives a client its account's name or a generated one.
+    pub(super) fn assign_name(&self, client: &Arc<Client>, name: Option<ClientName>, batch: &mut Batch) {
+        let mut caller = Caller::new(client.clone());
+        // A generated name may be in use.
+        let fallbacks = std::iter::from_fn(hubbub_hub::new_name);
+        name.into_iter().chain(fallbacks).any(|name| self.rename(&mut caller, name, batch).is_ok());
     }
 }

@@ -10,7 +10,6 @@ use hubbub_hub::buffers::Received;
 use hubbub_hub::{Batch, Client, Item, Published};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
@@ -108,12 +107,7 @@ impl Server {
         if caller.login.as_ref().is_some_and(|login| login.is_somebody()) {
             return Ok(());
         }
-        if !self.access.may_something(None, None) {
-            return Err(Refusal::new(
-                Code::NotAllowed,
-                "this hub is for people with an account; log in first",
-            ));
-        }
+        self.access.check_any_right(None)?;
         if let Some(Ok(name)) = (!name.is_empty()).then(|| ClientName::parse(name)) {
             let _ = self.rename(caller, name, batch);
         }
@@ -143,8 +137,15 @@ impl Server {
         self.services.offer(caller.client()?, service, about, Some(alias))
     }
 
-    /// Whether a request to a channel is for the service of that name: there is one, and nobody has subscribed to the name.
-    pub fn is_for_service(&self, name: &str) -> bool {
-        self.services.has(name) && !self.hub.channels.is_subscribed(name)
+    /// Returns whether a request to a channel goes to the service of that name.
+    ///
+    /// A subscriber to the exact name takes precedence, as on nats-server. Once there are ACLs, it does so only over
+    /// built-in services and over those described as `endpoint`, which are subscriptions themselves. Otherwise read
+    /// access to a channel would be enough to intercept a service's requests.
+    pub fn is_for_service(&self, name: &str, endpoint: &str) -> bool {
+        let is_protected = || {
+            !self.access.is_plain() && self.services.offered_as(name).is_some_and(|about| about != endpoint)
+        };
+        self.services.has(name) && (!self.hub.channels.is_subscribed(name) || is_protected())
     }
 }

@@ -75,9 +75,10 @@ pub(super) fn open(
             return Err(Refusal::new(Code::NotAllowed, message));
         }
     }
-    let hub = &call.server.hub;
-    let keys = patterns.iter().map(|pattern| (pattern.clone(), group.clone()));
-    keys.into_iter().try_for_each(|key| hub.queues.open(&hub.channels, &key, since_ms, call.batch))
+    for pattern in patterns {
+        call.server.open_group(call.caller, &(pattern.clone(), group.clone()), since_ms, call.batch)?;
+    }
+    Ok(())
 }
 
 /// A length of time, such as `30s`.

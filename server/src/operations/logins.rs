@@ -1,11 +1,9 @@
 //! Logging in: with a password, which is checked by the worker pool, with a token, or with a certificate.
 
-use super::context::{in_parts, Call, Caller, Outcome, Result, Server};
+use super::context::{default_name, in_parts, Call, Caller, Outcome, Result, Server};
 use super::slow::Slow;
-use crate::access::records::{self, Entry, Record};
 use crate::access::{matches_password, network, Access, Recent};
-use hubbub_hub::{new_name, Batch, Client, Login, Stamp, Stream, UNNAMED};
-use hubbub_shared::encoding::{Direct, Payload};
+use hubbub_hub::{new_name, Batch, Client, Credential, Login, Principal, Stream, UNNAMED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, HelloReply, Reply};
@@ -19,7 +17,7 @@ pub struct Check {
     is_right: Slow<bool>,
     /// Under what it is remembered if it is right.
     key: Option<String>,
-    account: Arc<str>,
+    principal: Principal,
     access: Arc<Access>,
     addr: IpAddr,
     is_over: AtomicBool,
@@ -34,7 +32,7 @@ impl Check {
             return Some(Err(Refusal::new(Code::NotAllowed, "wrong name or password")));
         }
         self.key.take().into_iter().for_each(|key| server.access.recent.lock().note(key, Instant::now()));
-        let login = server.access.login(Some(self.account.clone()), None);
+        let login = server.access.login(self.principal.clone());
         Some(server.accept(client, login, batch))
     }
 
@@ -65,21 +63,26 @@ impl Server {
         if let Some(name) = name {
             let known = self.access.password(name);
             let key = known.as_ref().map(|(hash, _)| Recent::key(network(addr), secret, hash));
-            if let (Some((_, account)), Some(true)) =
+            if let (Some((_, principal)), Some(true)) =
                 (&known, key.as_ref().map(|key| self.access.recent.lock().has(key, now)))
             {
-                return self
-                    .accept(client, self.access.login(Some(account.clone()), None), batch)
-                    .map(|()| None);
+                return self.accept(client, self.access.login(principal.clone()), batch).map(|()| None);
             }
             self.access.attempts.lock().begin(addr, now)?;
-            let account = known.as_ref().map_or_else(|| name.into(), |(_, name)| name.clone());
+            let principal = known.as_ref().map(|(_, principal)| principal.clone()).unwrap_or_default();
             let (secret, hash) = (secret.to_owned(), known.map(|(hash, _)| hash));
             let slow = Slow::start(self, client, move || matches_password(&secret, hash.as_deref()));
             return match slow {
                 Ok(is_right) => {
                     let access = self.access.clone();
-                    Ok(Some(Check { is_right, key, account, access, addr, is_over: AtomicBool::new(false) }))
+                    Ok(Some(Check {
+                        is_right,
+                        key,
+                        principal,
+                        access,
+                        addr,
+                        is_over: AtomicBool::new(false),
+                    }))
                 }
                 Err(refusal) => {
                     self.access.attempts.lock().end(addr, true, now);
@@ -102,13 +105,16 @@ impl Server {
         name: Option<ClientName>,
         batch: &mut Batch,
     ) -> Result<Reply> {
-        if let Some(name) = name {
-            self.rename(&mut Caller::new(client.clone()), name, batch)?;
+        let mut caller = Caller::new(client.clone());
+        // A client without rights keeps its generated name, and can still log in.
+        if let Some(name) = name.filter(|_| self.access.may_something(caller.login.as_deref(), None)) {
+            self.rename(&mut caller, name, batch)?;
         }
         Ok(Reply::Hello(Box::new(HelloReply {
             client_id: client.id.to_string(),
             name: client.name().to_string(),
             account: client.account().map(|account| account.to_string()),
+            restricted: !self.access.is_plain() && *caller.principal() == Principal::Anonymous,
             server: self.hub.name.clone(),
             origin: self.hub.origin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -121,24 +127,29 @@ impl Server {
     /// Logs a client in whose TLS certificate names an account. Returns whether it did.
     pub fn recognise(&self, client: &Arc<Client>, batch: &mut Batch) -> bool {
         let Some(name) = client.stream().and_then(Stream::peer_name) else { return false };
-        let account = match self.access.records().get(&records::account(&name)) {
-            Some(Entry::Account { name, .. }) => Arc::from(name.as_str()),
-            _ => return false,
-        };
-        let login = self.access.login(Some(account), None);
+        let Some(account) = self.access.records().account_id(&name) else { return false };
+        let login = self.access.login(Principal::Account(account, Credential::External));
         self.accept(client, login, batch).is_ok()
     }
 
     /// Forgets who has logged in on a connection: the next request on it may be somebody else's.
     pub fn log_out(&self, client: &Arc<Client>, batch: &mut Batch) {
         let stranger = self.access.stranger(client.ip(), batch.now.instant).ok().flatten();
-        let nobody = Login { number: 0, account: None, token: None, usage: None };
+        let nobody = Login { number: 0, principal: Principal::Anonymous, usage: None };
         let before = client.login().and_then(|before| before.usage.clone());
         client.set_login(Arc::new(stranger.unwrap_or(nobody)));
         before.iter().for_each(|usage| usage.leave());
-        if let Some(name) = new_name() {
-            let _ = self.rename(&mut Caller::new(client.clone()), name, batch);
+        self.clear_identity(client, new_name(), batch);
+        self.reauthorize(client, batch);
+    }
+
+    /// Drops the state that belonged to a connection's previous principal, and gives the connection a new name.
+    fn clear_identity(&self, client: &Arc<Client>, name: Option<ClientName>, batch: &mut Batch) {
+        self.hub.channels.disown(client);
+        if client.welcome().is_some() {
+            client.set_welcome("");
         }
+        self.assign_name(client, name, batch);
     }
 
     fn accept(&self, client: &Arc<Client>, login: Login, batch: &mut Batch) -> Result<()> {
@@ -146,8 +157,8 @@ impl Server {
         if let Some(used) = self.access.note_use(&login, batch.now.unix_ms) {
             self.access.take(vec![used]);
         }
-        let account = login.account.clone();
-        let usage = match &account {
+        let (previous, principal) = (client.principal(), login.principal.clone());
+        let usage = match login.account() {
             Some(account) => self.access.enter(account, batch.now.instant)?,
             None => None,
         };
@@ -155,38 +166,15 @@ impl Server {
         client.set_login(Arc::new(Login { usage, ..login }));
         before.iter().for_each(|usage| usage.leave());
         self.hub.client_is(client, batch);
-        let name = account.and_then(|account| ClientName::parse(&account).ok());
-        if let Some(name) = name.filter(|_| client.name().as_str().starts_with(UNNAMED)) {
-            // If somebody has it for another moment, the client keeps the one that it was given.
-            let _ = self.rename(&mut Caller::new(client.clone()), name, batch);
-        }
-        // A script's token is not for reading somebody's messages.
-        let is_narrow = self.access.is_narrow(client.login().as_deref());
-        if let Some(account) = client.account().filter(|_| !is_narrow) {
-            self.deliver_kept(client, &account, batch);
-        }
-        Ok(())
-    }
 
-    /// Gives somebody the messages that came while nobody was logged in.
-    fn deliver_kept(&self, client: &Arc<Client>, account: &str, batch: &mut Batch) {
-        let prefix = records::inbox(account);
-        let kept: Vec<(String, Entry)> =
-            self.access.records().all(&prefix).map(|(id, entry)| (id.to_owned(), entry.clone())).collect();
-        let mut delivered = Vec::new();
-        for (id, entry) in kept {
-            let Entry::Message { from, payload, is_json } = &entry else { continue };
-            let payload = if *is_json { Payload::Json(payload) } else { Payload::Text(payload) };
-            let key = format!("{prefix}{id}");
-            let at_ms = self.access.records().at_ms(&key).unwrap_or_default();
-            let at = Stamp::of(at_ms);
-            let direct = Direct { from, origin: &self.hub.origin, at: at.as_str(), payload };
-            if self.hub.direct(client, direct, batch).is_err() {
-                break;
-            }
-            delivered.push((key, Record { at_ms: at_ms.max(batch.now.unix_ms) + 1, entry: None }));
+        if previous != Principal::Anonymous && previous.account() != principal.account() {
+            self.clear_identity(client, default_name(&principal), batch);
+        } else if principal.account().is_some() && client.name().as_str().starts_with(UNNAMED) {
+            self.assign_name(client, default_name(&principal), batch);
         }
-        self.access.take(delivered);
+        self.reauthorize(client, batch);
+        self.deliver_offline_messages(client, batch);
+        Ok(())
     }
 }
 

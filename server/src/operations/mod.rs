@@ -10,9 +10,12 @@ mod durable;
 mod enforce;
 mod foreign;
 mod groups;
+mod idempotency;
 mod incoming;
 mod logins;
+mod offline;
 mod ongoing;
+mod ownership;
 mod publish;
 mod replay;
 mod schedules;
@@ -105,13 +108,7 @@ fn check_rights(call: &Call<'_>) -> Result<()> {
     let (right, about) = match command.verb.needs {
         Needs::Nothing => return Ok(()),
         Needs::Admin => return access.may_operate(login, command.verb.name),
-        Needs::Something if access.may_something(login, None) => return Ok(()),
-        Needs::Something => {
-            return Err(Refusal::new(
-                Code::NotAllowed,
-                "this hub is for people with an account; log in first",
-            ))
-        }
+        Needs::Something => return access.check_any_right(login),
         Needs::Read(about) => (Right::Read, about),
         Needs::Write(about) => (Right::Write, about),
     };

@@ -2,6 +2,7 @@
 
 use super::context::{ask, Asker, Caller, Outcome, Server};
 use super::durable::{Ack, Durable};
+use super::idempotency::scoped;
 use crate::cluster::questions::{Question, TakenThere};
 use crate::services::Asked;
 use hubbub_hub::buffers::Received;
@@ -105,6 +106,7 @@ impl Server {
         acks: impl Fn(&Range<usize>) -> Vec<Ack>,
         batch: &mut Batch,
     ) -> Vec<Answered> {
+        let once: &[Keys<'_>] = &once.iter().map(|keys| scoped(caller.principal(), keys)).collect::<Vec<_>>();
         // Held until the messages are published, so that the same key on another thread waits.
         let mut known = self.hub.once.lock();
         let parts = known.parts(grant.name(), once, messages.items.len(), batch.now.instant);
@@ -133,7 +135,8 @@ impl Server {
         if to.servers.is_empty() {
             return false;
         }
-        let (channel, stem, number) = (grant.name().to_owned(), keys.stem.clone().into_owned(), keys.number);
+        let keys = scoped(caller.principal(), keys);
+        let (channel, stem, number) = (grant.name().to_owned(), keys.stem.into_owned(), keys.number);
         let question = Question::Once { channel: channel.clone(), stem: stem.clone(), number };
         // Without an id, the reply is not sent.
         let asker = Asker { server: self, caller, id: None, batch };

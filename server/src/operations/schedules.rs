@@ -8,7 +8,7 @@ use super::context::{ask, ask_disk, gather, moment, Asker, Call, Caller, Outcome
 use super::durable::Durable;
 use super::{check_headers, payload, Messages};
 use crate::cluster::questions::Question;
-use crate::cluster::schedules::{self, cancel as cancel_here};
+use crate::cluster::schedules::{self, cancel as cancel_here, Canceller};
 use crate::services::{Answers, Asked, LookUp};
 use chrono::Local;
 use hubbub_hub::check_size;
@@ -22,6 +22,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply, ScheduleReply};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
@@ -35,6 +36,13 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
     }
     caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
     let due_ms = due(&command.required("at")?, batch.now.unix_ms)?;
+    if let Some(expires_ms) = server.access.expiry(caller.principal()).filter(|at_ms| *at_ms <= due_ms) {
+        let message = format!(
+            "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
+            Stamp::of(expires_ms)
+        );
+        return Err(Refusal::new(Code::NotAllowed, message));
+    }
     let payload = payload(command, "data").ok_or_else(|| command.missing("data"))?;
     let headers = match command.value("headers") {
         None | Some(Value::Json("null")) => None,
@@ -48,11 +56,12 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
         created_ms: batch.now.unix_ms,
         channel: channel.to_owned(),
         from: caller.name.to_string(),
+        principal: Some(caller.principal().clone()),
         payload: payload.raw().to_owned(),
         is_json: matches!(payload, Payload::Json(_)),
         headers,
         reply,
-        ip: Some(client.addr.ip()),
+        ip: Some(client.ip()),
     });
     server.hub.schedules.lock().reserve(&new)?;
     let (id, at) = (new.id, Stamp::of(due_ms).to_string());
@@ -125,9 +134,8 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         Refusal::bad_argument(format!("{} is not the id of a schedule; schedules lists all", quote(&text)))
     })?;
     let server = call.server;
-    let by = Some(call.caller.name.to_string())
-        .filter(|_| !call.server.access.is_admin(call.caller.login.as_deref()));
-    let is_here = cancel_here(&server.hub, id, by.as_deref())?;
+    let by = Canceller { name: call.caller.name.to_string(), principal: call.caller.principal().clone() };
+    let is_here = cancel_here(&server.hub, &server.access, id, &by)?;
     let to = if is_here {
         Asked { look_up: Some(LookUp::cancelled(id)), ..Asked::default() }
     } else {
@@ -186,24 +194,36 @@ impl Server {
         self.hub.schedules.lock().next_due()
     }
 
-    /// Publishes with the rights that every client has: an operator's are not stored. Returns false if the message goes to
-    /// the disk first, together with the end of its schedule.
+    /// Cancels the schedules whose principal was revoked.
+    pub fn revoke_schedules(&self, now_ms: i64) {
+        let mut verdicts = HashMap::new();
+        let revoked = self.hub.schedules.lock().revoke(|one| {
+            let owner = self.access.schedule_owner(one.principal.as_ref(), &one.from);
+            *verdicts
+                .entry(owner)
+                .or_insert_with_key(|owner| self.access.check_not_revoked(owner, now_ms).is_err())
+        });
+        if !revoked.is_empty() {
+            log::warn!(schedules = revoked.len(); "cancelled the schedules of revoked credentials");
+            self.scheduled.notify(1);
+        }
+    }
+
+    /// Publishes a schedule with the current rights of its principal. Returns false if the message is committed first,
+    /// in the transaction that deletes the schedule.
     fn publish_scheduled(&self, one: &Arc<Scheduled>, batch: &mut Batch) -> Result<bool> {
-        let caller = Caller {
-            name: ClientName::parse(&one.from)?,
-            // What an account may no longer publish is dropped. Others were allowed to when they scheduled it.
-            login: Some(Arc::new(match self.access.is_account(&one.from) {
-                true => self.access.login(Some(one.from.as_str().into()), None),
-                false => self.access.own_login(),
-            })),
-            client: None,
-        };
+        if let Some(ip) = one.ip {
+            self.access.may_connect(ip, batch.now.unix_ms)?;
+        }
+        let login = self.access.login(self.access.schedule_owner(one.principal.as_ref(), &one.from));
+        let caller =
+            Caller::deferred(ClientName::parse(&one.from)?, login.into(), &self.access, batch.now.unix_ms)?;
         let grant = self.authorize(&caller, &one.channel, batch.now)?;
         let reply = one.reply.as_deref().map(Into::into);
         let item = Item { payload: one.payload(), headers: one.headers.as_deref(), reply };
         let channel = self.hub.channels.open(grant.name(), batch.now)?;
         if channel.is_durable() {
-            let publisher = Publisher::named(&one.from, Reach::Cluster);
+            let publisher = Publisher::named(caller.name.as_str(), Reach::Cluster);
             let run =
                 Durable::new(&self.hub, &channel, &publisher, &caller.name, &[item], Vec::new(), batch.stamp);
             return run.of_schedule(one.clone()).submit(self).map(|()| false);

@@ -250,9 +250,10 @@ impl Session {
         self.heartbeat = heartbeat;
         let client = self.client.clone();
         let Some(mut check) = check else {
-            let reply = server.introduce(&client, name, batch)?;
+            let reply = server.introduce(&client, name, batch);
+            // The login has taken effect even if the name was refused.
             self.caller.refresh();
-            return Ok(Next::Go(Outcome::Reply(reply)));
+            return Ok(Next::Go(Outcome::Reply(reply?)));
         };
         Ok(Next::Go(Outcome::Unfinished(Box::new(move |Asker { server, batch, .. }| {
             let checked = check.poll(server, &client, batch)?;
@@ -490,6 +491,7 @@ impl Protocol for Session {
         if self.has_spoken {
             self.last_sign = batch.now.instant;
         }
+        self.caller.refresh();
         self.missed_heartbeats = 0;
         let undecided = self.decoder.encoding().is_none();
         self.ongoing.go_on(&mut self.caller, &server, batch);

@@ -18,7 +18,6 @@ use dispatch::{builtin, builtins, reply, Dispatch};
 use event_listener::Event;
 use hubbub_builtin::{Builtin, Effort, Task};
 use hubbub_hub::check_size;
-use hubbub_hub::once::Keys;
 use hubbub_hub::{memory, Batch, Client, Hub, Observer, NANOSECONDS_A_UNIT};
 use hubbub_shared::encoding::{Out, Payload};
 use hubbub_shared::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT};
@@ -183,6 +182,16 @@ impl Services {
         self.dispatch.lock().services.contains_key(name)
     }
 
+    /// Returns the description of a service, if clients on any server offer it.
+    pub fn offered_as(&self, name: &str) -> Option<String> {
+        let dispatch = self.dispatch.lock();
+        dispatch
+            .services
+            .get(name)
+            .filter(|service| service.is_offered())
+            .map(|service| service.about.clone())
+    }
+
     /// The services that a client offers.
     pub fn offered_by(&self, client: &Client) -> Vec<Arc<str>> {
         self.dispatch.lock().offered.get(&client.key).cloned().unwrap_or_default()
@@ -213,7 +222,6 @@ impl Services {
         check_size(payload.raw(), None, &hub.limits)?;
         let name = check_name(request.service)?;
         if let Some(key) = request.once {
-            Keys::new(key.into(), 0)?;
             let deadline = batch.now.instant + within;
             let mut dispatch = self.dispatch.lock();
             self.wake_before(deadline, &dispatch);

@@ -80,6 +80,7 @@ impl Job for Change {
                 due_ms: one.due_ms,
                 channel: &one.channel,
                 from: &one.from,
+                principal: &serde_json::to_string(&one.principal).expect("a principal serializes to JSON"),
                 payload: one.payload(),
                 headers: one.headers.as_deref(),
                 reply: one.reply.as_deref(),

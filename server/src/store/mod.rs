@@ -123,6 +123,11 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
     Ok(())
 }
 
+/// Parses the principal of a stored schedule. An unreadable one has only the rights of anonymous clients.
+pub fn stored_principal(json: &str) -> Option<hubbub_hub::Principal> {
+    serde_json::from_str(json).unwrap_or(Some(hubbub_hub::Principal::Anonymous))
+}
+
 /// A message that is to be published later, as the hub has it.
 fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
     Scheduled {
@@ -131,6 +136,7 @@ fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
         created_ms: row.created_ms,
         channel: row.channel.to_owned(),
         from: row.from.to_owned(),
+        principal: stored_principal(row.principal),
         payload: row.payload.raw().to_owned(),
         is_json: matches!(row.payload, Payload::Json(_)),
         headers: row.headers.map(str::to_owned),

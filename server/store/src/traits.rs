@@ -141,12 +141,13 @@ pub trait Transaction {
     fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error>;
     /// Removes the first messages that applications have published to these channels: at most `most` of about `bytes`. They
     /// have no place, time or number yet. The transaction must have begun with the channels.
+    /// The callback gets the channel, the message, and the [`Schedule::principal`] if it is an adopted schedule.
     fn take_incoming(
         &mut self,
         _channels: &[&str],
         _most: usize,
         _bytes: usize,
-        _each: &mut dyn FnMut(&str, Record<'_>),
+        _each: &mut dyn FnMut(&str, Record<'_>, Option<&str>),
     ) -> Result<(), Error> {
         Ok(())
     }

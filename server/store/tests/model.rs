@@ -313,7 +313,17 @@ impl Model {
 
 fn schedule(id: u64, due_ms: i64) -> Schedule<'static> {
     let payload = Payload::Text("standup");
-    Schedule { id, due_ms, channel: "ops", from: "ann", payload, headers: None, reply: None, created_ms: 5 }
+    Schedule {
+        id,
+        due_ms,
+        channel: "ops",
+        from: "ann",
+        principal: "null",
+        payload,
+        headers: None,
+        reply: None,
+        created_ms: 5,
+    }
 }
 
 /// The messages of a page; all other fields must be as they were written.

@@ -66,10 +66,12 @@ fn a_session_gives_nobody_more_than_the_rules_do() {
     };
     publish(&mut admin);
     assert!(!Connect { token: &token(&mut admin, "bob"), ..ann }.to(&hub).was_there);
-    let mut narrow = Connect { token: &token(&mut admin, "ann can=read=team.b"), ..ann }.to(&hub);
+    assert_eq!(Connect { token: &token(&mut admin, "ann can=read=team.b"), ..ann }.to(&hub).code, REFUSED);
+    admin.ask("deny ann team.a").ok();
+    let mut app = ann.to(&hub);
     publish(&mut admin);
-    assert_eq!([narrow.take(), narrow.take()], ["team/b x"; 2]);
-    narrow.nothing_more();
+    assert_eq!([app.take(), app.take()], ["team/b x"; 2]);
+    app.nothing_more();
     admin.ask("deny ann team.b").ok();
     hubbub_tests::wait::until("the subscription to end", || (publish(&mut admin) == [0, 0]).then_some(()));
 }

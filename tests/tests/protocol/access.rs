@@ -177,6 +177,7 @@ fn people_log_in_with_a_password_or_a_token(encoding: Encoding) {
     let mut again = hub.client(encoding);
     assert_eq!(again.ask("login ann horse battery staple").code(), "not-allowed");
     again.ask("login ann correct horse battery").ok();
+    admin.ask("allow everyone status read").ok();
     let mut other = hub.client(encoding);
     assert_eq!(other.ask("name ann").code(), "name-taken");
     if encoding != Encoding::Text {

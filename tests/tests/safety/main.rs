@@ -2,12 +2,16 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod anonymous;
 mod bounds;
 mod commands;
 mod database;
 mod extremes;
+mod fixture;
 mod lists;
+mod principals;
 mod replay;
 mod retention;
+mod rights;
 mod text;
 mod web;

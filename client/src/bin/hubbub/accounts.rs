@@ -4,12 +4,13 @@
 use crate::connect::{Globals, Lost};
 use crate::exit::Failure;
 use crate::logins;
-use crate::output::aside;
+use crate::output::{aside, Output};
 use crate::secret;
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, TokenReply};
 use hubbub_client::Client;
 use hubbub_shared::encoding::escape::shown;
+use serde_json::value::RawValue;
 use serde_json::{json, Map, Value};
 
 /// What was given of some optional arguments, for a command to the hub.
@@ -191,16 +192,30 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
 /// The hub takes a new password only from somebody who knows the old one.
 async fn password(globals: &Globals) -> Result<(), Failure> {
     let saved = logins::find(&globals.addresses(None).join(","))?;
-    let name = match (&globals.name, saved) {
+    let name = match (&globals.name, &saved) {
         (Some(name), _) => name.clone(),
-        (None, Some(saved)) => saved.account,
+        (None, Some(saved)) => saved.account.clone(),
         (None, None) => secret::ask("Name")?,
     };
     let old = secret::ask_secret(&format!("Old password of {}", shown(&name)))?;
-    let client = globals.connect_with(Lost::End, |options| options.login(name, old)).await?;
+    let client = globals.connect_with(Lost::End, |options| options.login(&name, old)).await?;
     let new = secret::ask_new("")?;
-    let said = "changed your password; your tokens stay valid\n";
-    globals.ask_on(client, "password", json!({ "password": new }), |_: &Value, out| out.text(said)).await
+    let reply: Box<RawValue> = client.command("password", json!({ "password": new })).await?;
+
+    // The saved token was revoked with the old password.
+    if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
+        saved.token = crate::login::own_token(globals, &client, &saved.account).await?;
+        logins::keep(&globals.addresses(None).join(","), Some(&saved))?;
+    }
+    let _ = client.close().await;
+
+    let mut out = Output::new();
+    if globals.json {
+        out.json(&reply)?;
+    } else {
+        out.text("changed your password; your other logins have ended, with their tokens and schedules\n")?;
+    }
+    out.flush()
 }
 
 /// Create or delete tokens, with which programs log in

@@ -17,6 +17,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use std::ffi::OsString;
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -138,7 +139,18 @@ impl Globals {
         if let Some(token) = self.login_token()? {
             options = options.token(token);
         }
-        Ok(options)
+        let globals = self.clone();
+        Ok(options.fallback_token(move |local, peer| {
+            // `--data-dir` says nothing about servers on other machines.
+            let given =
+                globals.data_dir.clone().filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
+            read_token(&globals.own_data_dir((local, peer)).or(given)?.join(TOKEN_FILE)).ok()
+        }))
+    }
+
+    /// Returns the data directory of the server at the other end of a connection, if this user runs it.
+    fn own_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
+        running::data_folder_of(&self.run_folder(), data_folder(|key| std::env::var_os(key)), addrs)
     }
 
     /// The token that was given, or that of the saved login.
@@ -289,8 +301,7 @@ impl Globals {
         if self.token.is_some() || client.account().is_some() {
             return Ok(None);
         }
-        let usual = data_folder(|key| std::env::var_os(key));
-        let own = client.socket_addrs().and_then(|at| running::data_folder_of(&self.run_folder(), usual, at));
+        let own = client.socket_addrs().and_then(|addrs| self.own_data_dir(addrs));
         own.map(|folder| read_token(&folder.join(TOKEN_FILE))).transpose()
     }
 }

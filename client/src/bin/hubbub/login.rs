@@ -59,7 +59,8 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     out.text(&format!("logged in to {} as {}\n", shown(&client.server().server), shown(&saved.account)))?;
     out.flush()?;
     let _ = client.close().await;
-    if let Some(before) = before.filter(|before| before.token != saved.token) {
+    // Revoking the token that was given would revoke the new one, which is derived from it.
+    if let Some(before) = before.filter(|before| Some(&before.token) != globals.token.as_ref()) {
         // The one of an earlier login is of no use any more, and perhaps ended long ago.
         let _ = give_up(&globals, &before).await;
     }
@@ -79,7 +80,7 @@ fn at(globals: &Globals, hub: Option<String>) -> Globals {
 }
 
 /// A new token for this machine alone. A token that may do less than its account cannot make another: it is kept itself.
-async fn own_token(globals: &Globals, client: &Client, account: &str) -> Result<String, Failure> {
+pub async fn own_token(globals: &Globals, client: &Client, account: &str) -> Result<String, Failure> {
     let host = rustix::system::uname();
     let label = format!("hubbub on {}", host.nodename().to_string_lossy());
     let asked = json!({ "action": "create", "of": account, "label": label });

@@ -226,6 +226,16 @@ impl Queues {
         }
     }
 
+    /// Takes back a client's unacknowledged jobs in the groups that `is_denied` selects. This counts as no attempt.
+    pub fn requeue(&self, client: &Client, is_denied: impl Fn(&Key) -> bool, batch: &mut Batch) {
+        let mut state = self.state.lock();
+        let is_denied = |id: &u32| state.held.get(id).is_some_and(|held| is_denied(&held.key));
+        let ids: Vec<u32> = state.deliveries_of(client.key).filter(is_denied).collect();
+        for id in ids {
+            state.finish(id, |_| Outcome::Back, batch);
+        }
+    }
+
     /// Takes the jobs back whose time is over, and makes others ready. Returns when to call it again, and whether it is
     /// time to save what has changed.
     pub fn on_time(&self, batch: &mut Batch) -> (Option<Instant>, bool) {

@@ -69,7 +69,7 @@ pub struct Counts {
 pub(super) struct Held {
     pub client: Arc<Client>,
     pub terms: Terms,
-    key: Key,
+    pub key: Key,
     /// The name of the server that has it in its queue; `None` is this one.
     from: Option<Arc<str>>,
     place: u64,

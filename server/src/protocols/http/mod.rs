@@ -249,6 +249,7 @@ impl Protocol for Http {
         if unread.is_empty() {
             self.last_sign = batch.now.instant;
         }
+        self.caller.refresh();
         let server = self.site.server.clone();
         self.ongoing.go_on(&mut self.caller, &server, batch);
         while !self.is_over

@@ -85,9 +85,7 @@ impl Connecting {
             number(SESSION_EXPIRY).unwrap_or(if wire.is_v5 || connect.is_clean { 0 } else { u32::MAX });
         let expiry_s = wanted_s.min(MAX_SESSION_EXPIRY_S);
         let assigned = connect.client_id.is_empty().then(|| client.id.to_string());
-        let account =
-            client.account().or_else(|| caller.login.as_ref()?.token.as_ref().map(|_| "$operator".into()));
-        let key = Key::new(&account.unwrap_or_default(), assigned.as_deref().unwrap_or(connect.client_id));
+        let key = Key::new(&caller.principal().namespace(), assigned.as_deref().unwrap_or(connect.client_id));
 
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_ALIASES];
         properties.extend(long_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_frame as u32));

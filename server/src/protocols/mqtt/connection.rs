@@ -354,6 +354,7 @@ impl Connection {
 
 impl Protocol for Connection {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
+        self.caller.refresh();
         let mut unread = input.unread();
         self.last_sign = batch.now.instant;
         if let Err(failure) = self.go_on(&mut unread, input, batch) {

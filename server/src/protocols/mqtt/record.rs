@@ -2,9 +2,10 @@
 
 use super::filter::Filter;
 use crate::translate::Draft;
-use hubbub_hub::{memory, Hub, Values};
+use hubbub_hub::{memory, AccountId, Credential, Hub, Principal, Values};
 use hubbub_shared::limits::{MAX_SESSION_EXPIRY_S, MAX_SESSION_MESSAGES};
 use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::refusal::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -61,8 +62,9 @@ impl Key {
 pub struct Record {
     /// The name of its client.
     pub name: Box<str>,
-    /// The account and the id of the token by which it has logged in.
-    pub login: [Option<Box<str>>; 2],
+    /// The principal of its last connection.
+    #[serde(alias = "login", deserialize_with = "principal")]
+    pub principal: Principal,
     /// The server that collects its messages. While that is not there, all others do.
     pub server: Box<str>,
     /// When its last connection began, in milliseconds since 1970.
@@ -77,6 +79,26 @@ pub struct Record {
     pub received: BTreeSet<u16>,
     /// What is published if the client does not come back.
     pub will: Option<Box<Will>>,
+}
+
+/// Deserializes a principal, or the account name and token id that version 0.2 stored.
+fn principal<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Principal, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Current(Principal),
+        Legacy(Option<String>, Option<String>),
+    }
+
+    Ok(match Stored::deserialize(deserializer)? {
+        Stored::Current(principal) => principal,
+        Stored::Legacy(None, None) => Principal::Anonymous,
+        Stored::Legacy(None, Some(_)) => Principal::Operator,
+        Stored::Legacy(Some(name), token) => {
+            let credential = token.map_or(Credential::Password(0), |id| Credential::Token(id.into()));
+            Principal::Account(AccountId { name: name.into(), serial: 0 }, credential)
+        }
+    })
 }
 
 impl Record {
@@ -131,6 +153,10 @@ pub fn retain<T>(
     now_ms: i64,
     publish: impl FnOnce() -> Result<T, Refusal>,
 ) -> Result<T, Refusal> {
+    // Every reader may publish to inboxes, which must not let it store anything.
+    if is_hubs_own(channel) {
+        return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
+    }
     let (key, text) = (format!("{RETAINED}{channel}"), (!draft.payload.is_empty()).then(|| to_text(draft)));
     text.iter().try_for_each(|text| check_room(values, &key, text.len(), ROOM_OF_RETAINED))?;
     publish().inspect(|_| values.set(&key, text.as_deref(), now_ms))

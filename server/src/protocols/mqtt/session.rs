@@ -191,6 +191,7 @@ impl Session {
         let (channels, own) = (&self.server.hub.channels, self.subscriber.subscriptions());
         for filter in shared {
             let Ok(Parsed { group: Some(group), pattern, .. }) = filter.parse() else { continue };
+            let group = self.server.queue_group(&self.subscriber, &pattern, &group);
             let is_in = own.iter().any(|own| own.number == filter.number);
             batch.worked(STORED + own.len());
             match (is_in, filter.qos() > 0 && channels.members(&pattern, &group) == u32::from(is_in)) {

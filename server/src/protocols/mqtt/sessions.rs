@@ -12,7 +12,8 @@ use crate::operations::{Caller, Messages, Server};
 use crate::rt;
 use event_listener::Event;
 use futures::future::select_all;
-use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
+use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now, Principal};
+use hubbub_shared::access::Kind;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
@@ -125,6 +126,7 @@ impl Mqtt {
     ) -> Result<Arc<Session>, Refusal> {
         let (Wish { key, is_clean, expiry_s, will }, hub) = (wish, &self.server.hub);
         let (table, client, now_ms) = (&mut *self.table.lock(), link.client.clone(), batch.now.unix_ms);
+        self.check_takeover(table, key, &client)?;
         if expiry_s > 0 {
             let bytes = will.as_ref().map_or(1, |will| will.draft.bytes());
             check_room(&hub.values, &key.below(SESSIONS), bytes, 100)?;
@@ -135,9 +137,9 @@ impl Mqtt {
         }
         let mut earlier =
             table.persistent.get(&key).cloned().or_else(|| self.hold(table, key, self.record(key)?, batch));
-        if let Some(over) =
-            earlier.take_if(|old| is_clean || old.state.lock().record.ends_ms(now_ms) <= now_ms)
-        {
+        if let Some(over) = earlier.take_if(|old| {
+            is_clean || self.is_revoked(old, now_ms) || old.state.lock().record.ends_ms(now_ms) <= now_ms
+        }) {
             over.state.lock().record.since_ms = now_ms;
             self.end(table, &over, batch);
         }
@@ -161,20 +163,59 @@ impl Mqtt {
         }
         (record.name, record.server) = (name.as_str().into(), hub.name.as_str().into());
         record.since_ms = now_ms.max(record.since_ms + 1);
-        record.login = login
-            .as_ref()
-            .map(|login| [&login.account, &login.token].map(|part| part.as_deref().map(Box::from)))
-            .unwrap_or_default();
+        record.principal = client.principal();
         drop(state);
         // This login may have fewer rights than the last one. Until they count, messages are stored, and checked below.
         session.subscriber.set_name(name);
-        session.subscriber.set_login(login.unwrap_or_else(|| self.server.access.login(None, None).into()));
+        session
+            .subscriber
+            .set_login(login.unwrap_or_else(|| self.server.access.login(Principal::Anonymous).into()));
         session.route_all(batch);
         session.save(batch);
         let mut state = session.state.lock();
         session.load(&mut link, hub.values.all(&key.below(QUEUES)).iter().map(|(_, text)| &**text), batch);
         (state.link, state.stored, state.has_warned, state.lingers_until) = (Some(link), None, false, None);
         Ok(session.clone())
+    }
+
+    /// Refuses a narrow token the session of another credential, unless it may read all of its filters. Taking the
+    /// session over would discard messages that the token has no rights to.
+    fn check_takeover(&self, table: &Table, key: Key, client: &Client) -> Result<(), Refusal> {
+        let (access, login) = (&self.server.access, client.login());
+        if !access.is_narrow(login.as_deref()) {
+            return Ok(());
+        }
+        let (owner, filters) = match table.passing.get(&key).or(table.persistent.get(&key)) {
+            Some(session) => (session.subscriber.principal(), session.state.lock().record.filters.clone()),
+            None => self.record(key).map(|record| (record.principal, record.filters)).unwrap_or_default(),
+        };
+
+        let mut patterns = filters.iter().filter_map(|filter| Some(filter.parse().ok()?.pattern));
+        if owner == client.principal()
+            || patterns.all(|pattern| access.may_see(login.as_deref(), Kind::Channel, pattern.as_str()))
+        {
+            return Ok(());
+        }
+        let message = "this client id has a session that your token may not read; choose another client id";
+        Err(Refusal::new(Code::NotAllowed, message))
+    }
+
+    fn is_revoked(&self, session: &Session, now_ms: i64) -> bool {
+        self.server.access.check_not_revoked(&session.subscriber.principal(), now_ms).is_err()
+    }
+
+    /// Ends a session whose principal was revoked. Only its own server does: another may not know the principal yet.
+    fn end_if_revoked(&self, key: Key, batch: &mut Batch) {
+        let table = &mut *self.table.lock();
+        let Some(session) = table.persistent.get(&key).cloned() else { return };
+        let is_ours = *session.state.lock().record.server == *self.server.hub.name;
+        if is_ours && self.is_revoked(&session, batch.now.unix_ms) {
+            let link = session.state.lock().link.take();
+            if let Some(link) = link {
+                self.server.enforce(&link.client, batch);
+            }
+            self.end(table, &session, batch);
+        }
     }
 
     /// A connection has ended. Its session may have another one by now.
@@ -235,10 +276,13 @@ impl Mqtt {
     fn publish(&self, will: Option<Box<Will>>, session: &Session, batch: &mut Batch) {
         let Some(Will { channel, mut draft, expiry_s, .. }) = will.map(|will| *will) else { return };
         let (server, now) = (&self.server, batch.now);
-        let caller = Caller { client: None, ..Caller::new(session.subscriber.clone()) };
+        let login =
+            session.subscriber.login().unwrap_or_else(|| server.access.login(Principal::Anonymous).into());
         message::expire(&mut draft, expiry_s, now.unix_ms);
         let mut publish = || {
-            caller.login.iter().try_for_each(|login| server.access.standing(login, None, now.unix_ms))?;
+            server.access.standing(&login, Some(session.subscriber.ip()), now.unix_ms)?;
+            let caller =
+                Caller::deferred(session.subscriber.name(), login.clone(), &server.access, now.unix_ms)?;
             let grant = server.authorize(&caller, &channel, now)?;
             server.publish(&caller, &grant, Messages::new(&[draft.item()]), Vec::new, batch)
         };
@@ -275,8 +319,7 @@ impl Mqtt {
         batch: &mut Batch,
     ) -> Option<Arc<Session>> {
         let session = self.add(table, key, self.detached(ClientName::parse(&record.name).ok()?, batch), true);
-        let [account, token] = record.login.clone().map(|part| part.map(Arc::from));
-        session.subscriber.set_login(self.server.access.login(account, token).into());
+        session.subscriber.set_login(self.server.access.login(record.principal.clone()).into());
         if record.left_ms.is_none() && *record.server == *self.server.hub.name {
             // This server was killed. The client has not failed, and may be on another one by now.
             (record.left_ms, record.will) = (Some(batch.now.unix_ms), None);
@@ -405,6 +448,7 @@ impl Mqtt {
             if std::mem::replace(&mut stamp, access.stamp(None)) != stamp {
                 for session in self.held() {
                     batch.worked(STORED * session.subscriber.subscription_count());
+                    self.end_if_revoked(session.key, &mut batch);
                     self.server.enforce_subscriptions(&session.subscriber, &mut batch);
                     writer.pace(&mut batch).await;
                 }

@@ -296,6 +296,7 @@ fn is_subject(subject: &str) -> bool {
 impl Protocol for Connection {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
         let (unread, server, mut used) = (input.unread(), self.nats.server.clone(), 0);
+        self.caller.refresh();
         self.waits = false;
         self.remove_ended(&server, batch);
         self.ongoing.go_on(&mut self.caller, &server, batch);

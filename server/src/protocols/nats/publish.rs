@@ -1,7 +1,7 @@
 //! Where a NATS client's `PUB` goes: to a channel, to a service of the hub, or back to a caller of the client's own service.
 
 use super::read::{self, Publish};
-use super::services::{Waiting, DISCOVERY, ERROR, NO_JETSTREAM, RESPOND};
+use super::services::{Waiting, ABOUT, DISCOVERY, ERROR, NO_JETSTREAM, RESPOND};
 use super::write::violation;
 use super::{is_subject, Connection, LOOK};
 use crate::operations::{self, Call, NewRequest, Run, Server};
@@ -100,7 +100,7 @@ impl Connection {
         }
         let Some(reply) = &draft.reply else { return false };
         let (service, is_jetstream) = (SUBJECTS.channel(subject), subject.starts_with("$JS."));
-        if !is_jetstream && !server.is_for_service(&service) {
+        if !is_jetstream && !server.is_for_service(&service, ABOUT) {
             return false;
         }
         let Some(waiting) = self.waiting(subject, reply, true, batch) else { return false };

@@ -24,8 +24,8 @@ const ADOPT: &str = "WITH due AS (
             WHERE CASE WHEN seen < now() - interval '1 minute' THEN pg_try_advisory_xact_lock(7411, number) END)
         RETURNING *
     )
-    INSERT INTO hubbub.incoming (channel, sender, headers, reply, is_json, payload)
-    SELECT channel, sender, headers, reply, is_json, payload FROM due ORDER BY due_ms, id";
+    INSERT INTO hubbub.incoming (channel, sender, headers, reply, is_json, payload, principal)
+    SELECT channel, sender, headers, reply, is_json, payload, principal FROM due ORDER BY due_ms, id";
 
 /// Deletes a channel's oldest messages: those before a place, and so many bytes.
 const DELETE: &str = "WITH old AS (

@@ -213,7 +213,8 @@ impl Reader for PostgresReader {
     }
 
     fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
-        let select = "SELECT id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload
+        let select =
+            "SELECT id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal
             FROM hubbub.schedule WHERE server = $1 ORDER BY due_ms, id";
         self.rows(select, &[&self.server])?.iter().for_each(|row| each(schedule(row)));
         Ok(())
@@ -286,6 +287,7 @@ fn schedule(row: &Row) -> Schedule<'_> {
         created_ms: row.get(2),
         channel: row.get(3),
         from: row.get(4),
+        principal: row.get(9),
         headers: row.get(5),
         reply: row.get(6),
         payload: if row.get(7) { Payload::Json(payload) } else { Payload::Text(payload) },

@@ -4,7 +4,7 @@ use super::connection::Connection;
 use crate::{Error, Kind};
 
 /// What makes each version out of the one before. A step is never changed once it was released: add another.
-const STEPS: &[&str] = &[VERSION_1];
+const STEPS: &[&str] = &[VERSION_1, VERSION_2];
 
 /// Servers that start together do this one after the other.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
@@ -205,6 +205,13 @@ RETURNS void LANGUAGE sql AS $$ SELECT public.hubbub_publish(channel, message::j
 REVOKE ALL ON FUNCTION hubbub.publish, public.hubbub_publish(text, text, jsonb, text),
     public.hubbub_publish(text, jsonb, jsonb, text) FROM PUBLIC;
 "#;
+
+/// Schedules record their principal, as JSON, so that they can be authorized when they are due. In `incoming`, only
+/// adopted schedules have one.
+const VERSION_2: &str = "
+ALTER TABLE hubbub.schedule ADD COLUMN principal text NOT NULL DEFAULT 'null';
+ALTER TABLE hubbub.incoming ADD COLUMN principal text;
+";
 
 /// Creates the tables, or brings them to the last version.
 pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {

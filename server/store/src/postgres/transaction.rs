@@ -365,11 +365,12 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn add_schedule(&mut self, schedule: &Schedule<'_>) -> Result<(), Error> {
-        let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms } = *schedule;
+        let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms, principal } =
+            *schedule;
         let (is_json, payload) = columns(payload);
         let insert = "INSERT INTO hubbub.schedule
-                (server, id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload)
-            VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (server, id) DO UPDATE SET due_ms = $3";
+                (server, id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
+            VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) ON CONFLICT (server, id) DO UPDATE SET due_ms = $3";
         self.later.push((
             insert,
             vec![
@@ -383,6 +384,7 @@ impl Transaction for PostgresTransaction<'_> {
                 Box::new(reply.map(str::to_owned)),
                 Box::new(is_json),
                 Box::new(payload),
+                Box::new(principal.to_owned()),
             ],
         ));
         Ok(())
@@ -447,18 +449,18 @@ impl Transaction for PostgresTransaction<'_> {
         channels: &[&str],
         most: usize,
         bytes: usize,
-        each: &mut dyn FnMut(&str, Record<'_>),
+        each: &mut dyn FnMut(&str, Record<'_>, Option<&str>),
     ) -> Result<(), Error> {
         let take = "WITH first AS (
                 SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
                     SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes FROM hubbub.incoming
                     WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
             ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
-            SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
+            SELECT channel, sender, headers, reply, is_json, payload, principal FROM taken ORDER BY id";
         for row in self.connection.rows(take, &[&channels, &(most as i64), &(bytes as i64)])? {
             let payload = if row.get(4) { Payload::Json(row.get(5)) } else { Payload::Text(row.get(5)) };
             let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
-            each(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
+            each(row.get(0), Record { from, headers, reply, payload, ..Record::default() }, row.get(6));
         }
         Ok(())
     }

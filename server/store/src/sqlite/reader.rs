@@ -172,7 +172,7 @@ impl Reader for SqliteReader {
 
     fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
         let select =
-            "SELECT id, due_ms, channel, sender, is_json, payload, headers, reply, created_ms FROM schedule
+            "SELECT id, due_ms, channel, sender, is_json, payload, headers, reply, created_ms, principal FROM schedule
             ORDER BY due_ms, id";
         self.rows(select, |row| {
             let payload = text(row, 5)?.unwrap_or_default();
@@ -185,6 +185,7 @@ impl Reader for SqliteReader {
                 headers: text(row, 6)?,
                 reply: text(row, 7)?,
                 created_ms: row.get(8)?,
+                principal: text(row, 9)?.unwrap_or_default(),
             });
             Ok(())
         })

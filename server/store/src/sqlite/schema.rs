@@ -6,7 +6,7 @@ use rusqlite::{Connection, Result};
 pub const APPLICATION_ID: i32 = 0x4875_6262;
 
 /// What makes each version out of the one before. A step is never changed once it was released: add another.
-pub const STEPS: &[&str] = &[VERSION_1, VERSION_2, VERSION_3];
+pub const STEPS: &[&str] = &[VERSION_1, VERSION_2, VERSION_3, VERSION_4];
 
 /// - `server` has one row. `last_place` is that of channels that are gone; the others have their own.
 /// - `channel`: `messages` and `bytes` are what the table `message` has of it. `name` is null when it was deleted and
@@ -155,6 +155,9 @@ CREATE TABLE origin (
 INSERT INTO origin SELECT * FROM old_origin;
 DROP TABLE old_origin;
 ";
+
+/// Schedules record their principal, as JSON, so that they can be authorized when they are due.
+const VERSION_4: &str = "ALTER TABLE schedule ADD COLUMN principal TEXT NOT NULL DEFAULT 'null';";
 
 /// Turns a place into `active`: a value lasts for 70 minutes.
 pub const ACTIVE_SHIFT: u32 = 13 + 22;

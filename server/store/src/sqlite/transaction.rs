@@ -334,17 +334,19 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn add_schedule(&mut self, schedule: &Schedule<'_>) -> Result<(), Error> {
-        let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms } = *schedule;
+        let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms, principal } =
+            *schedule;
         let (is_json, payload) = columns(payload);
         self.part(|this| {
             let mut insert = this.connection.prepare_cached(
                 "INSERT OR REPLACE INTO schedule
-                 (id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload)
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
+                 (id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
             )?;
             let id = id as i64;
-            insert
-                .execute(params![id, due_ms, created_ms, channel, from, headers, reply, is_json, payload])?;
+            insert.execute(params![
+                id, due_ms, created_ms, channel, from, headers, reply, is_json, payload, principal
+            ])?;
             Ok(())
         })
     }

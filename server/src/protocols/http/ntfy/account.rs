@@ -16,7 +16,7 @@ pub fn describe(name: &str, caller: &Caller, server: &Server) -> Value {
         },
         "version" => json!({"version": env!("CARGO_PKG_VERSION"), "commit": "", "date": ""}),
         _ => {
-            let account = caller.login.as_ref().and_then(|login| login.account.as_deref());
+            let account = caller.login.as_ref().and_then(|login| login.account());
             let role = match account {
                 None => "anonymous",
                 Some(_) if server.access.is_admin(caller.login.as_deref()) => "admin",
@@ -60,7 +60,7 @@ struct Wanted {
 
 /// The arguments of the command `token` for `POST /v1/account/token`.
 pub fn token(caller: &Caller, body: &[u8]) -> Result<String, Problem> {
-    let account = caller.login.as_ref().and_then(|login| login.account.as_deref());
+    let account = caller.login.as_ref().and_then(|login| login.account());
     let account =
         account.ok_or_else(|| Problem::new(40101, "only an account can have tokens: log in first"))?;
     let wanted: Wanted = serde_json::from_slice(body)

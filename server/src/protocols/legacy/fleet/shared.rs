@@ -7,6 +7,7 @@ use super::line::Line;
 use crate::operations::{Caller, Messages, Server};
 use crate::rt;
 use hubbub_hub::{Batch, Client, Item, LogLimit};
+use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::fleet::{Report, REPORTS};
 use hubbub_shared::names::quote;
@@ -180,6 +181,9 @@ impl Fleet {
             aborted = report.aborted, seconds = report.seconds;
             "{}", report.headline()
         );
+        if let Err(refusal) = seat.caller.may(Right::Write, Kind::Channel, REPORTS, &self.server.access) {
+            return log::warn!(run = report.run.as_str(); "the report is not stored: {refusal}");
+        }
         // Keep the channel, so that its history has the last reports.
         let channel = self.server.hub.channels.find(REPORTS);
         if channel.is_none_or(|channel| channel.kept().is_none()) {

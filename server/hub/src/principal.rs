@@ -1,0 +1,90 @@
+//! The identity that a connection or a piece of deferred work acts under.
+//!
+//! A display name is never an identity: clients choose their names, and account names can be reused. These types only
+//! carry an identity. The server's access module decides whether it is still valid.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Identifies an account. An account that is deleted and created again has a different id.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AccountId {
+    /// The account's name, as it was spelled at creation.
+    pub name: Box<str>,
+    /// A random number chosen at creation. It is 0 for accounts created by version 0.2.
+    pub serial: u64,
+}
+
+/// The proof with which a client authenticated.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Credential {
+    /// The account's password, by its version. Changing the password changes the version.
+    Password(u64),
+    /// A token, by its id.
+    Token(Box<str>),
+    /// A proof that the hub does not store, such as a TLS client certificate. It is valid as long as the account is.
+    External,
+}
+
+/// The subject of an authorization decision. It is stored, as JSON, with all deferred work.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Principal {
+    /// A client that has not authenticated.
+    #[default]
+    Anonymous,
+    /// The holder of a server's operator token.
+    Operator,
+    /// An account, and the credential that it authenticated with.
+    Account(AccountId, Credential),
+}
+
+impl Principal {
+    /// Returns the account, unless the principal is anonymous or the operator.
+    pub fn account(&self) -> Option<&AccountId> {
+        match self {
+            Principal::Account(account, _) => Some(account),
+            _ => None,
+        }
+    }
+
+    /// Returns the token id, if the principal is an account that authenticated with a token.
+    pub fn token(&self) -> Option<&str> {
+        match self {
+            Principal::Account(_, Credential::Token(id)) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the same account without the restrictions and the lifetime of its credential.
+    pub fn without_credential(&self) -> Principal {
+        match self {
+            Principal::Account(account, _) => Principal::Account(account.clone(), Credential::External),
+            other => other.clone(),
+        }
+    }
+
+    /// Returns the namespace for identifiers that clients choose, such as idempotency keys and MQTT client ids.
+    ///
+    /// All credentials of an account share one namespace, and so do all anonymous clients. Stored keys are derived
+    /// from it, so its format must not change.
+    pub fn namespace(&self) -> String {
+        match self {
+            Principal::Anonymous => String::new(),
+            Principal::Operator => "$operator".to_owned(),
+            Principal::Account(AccountId { name, serial: 0 }, _) => name.to_ascii_lowercase(),
+            Principal::Account(AccountId { name, serial }, _) => {
+                format!("{}#{serial:x}", name.to_ascii_lowercase())
+            }
+        }
+    }
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Principal::Anonymous => "anonymous",
+            Principal::Operator => "the operator",
+            Principal::Account(account, _) => &account.name,
+        })
+    }
+}

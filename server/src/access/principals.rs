@@ -1,0 +1,149 @@
+//! Validity of principals. Logins, open connections and deferred work are all checked here.
+//!
+//! A token records the principal that issued it, and is valid only while that principal is. Revoking a credential
+//! therefore revokes everything derived from it, even a token that another server issued at the same moment.
+
+use super::records::{self, Entry, Records, Token};
+use super::{refused, secrets, Access};
+use hubbub_hub::{AccountId, Credential, Login, Principal};
+use hubbub_shared::limits::MAX_TOKEN_DEPTH;
+use hubbub_shared::refusal::Refusal;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+
+impl Records {
+    /// Returns the id of the account that has this name now.
+    pub fn account_id(&self, name: &str) -> Option<AccountId> {
+        self.account(name).map(|account| account.id())
+    }
+
+    /// Iterates over a principal, the issuer of its token, the issuer of that one's token, and so on.
+    pub fn issuers(&self, principal: &Principal) -> impl Iterator<Item = Principal> + '_ {
+        let issuer = |principal: &Principal| self.token(principal.token()?).map(Token::issuer);
+        std::iter::successors(Some(principal.clone()), issuer).take(MAX_TOKEN_DEPTH + 1)
+    }
+
+    /// Checks that a principal's account and credential still exist. Ignores issuers, bans and expiry.
+    pub fn check_current(&self, principal: &Principal) -> Result<(), Refusal> {
+        let Principal::Account(id, credential) = principal else { return Ok(()) };
+        let Some(account) = self.account(&id.name).filter(|account| account.serial == id.serial) else {
+            return refused(format!("the account {} was deleted", id.name));
+        };
+
+        match credential {
+            Credential::Password(version) if *version != account.password_version => {
+                refused(format!("the password of {} was changed; log in again", id.name))
+            }
+            Credential::Token(token) if self.token(token).is_none() => refused("your token was revoked"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that neither a principal nor any of its issuers was revoked.
+    fn check_chain(&self, principal: &Principal) -> Result<(), Refusal> {
+        self.check_current(principal)?;
+
+        let is_revoked = |issuer: Principal| {
+            self.check_current(&issuer).is_err()
+                || self.is_logged_out(&issuer) && issuer.namespace() == principal.namespace()
+        };
+        if self.issuers(principal).skip(1).any(is_revoked) {
+            return refused("your token was revoked, together with the login that created it");
+        }
+        Ok(())
+    }
+
+    fn is_logged_out(&self, principal: &Principal) -> bool {
+        principal.token().and_then(|id| self.token(id)).is_some_and(|token| token.logged_out)
+    }
+
+    /// Returns the ids of the stored tokens whose account or issuer was revoked.
+    pub fn orphaned_tokens(&self) -> Vec<String> {
+        let orphans = self.tokens().filter(|(id, token)| self.check_chain(&token.principal(id)).is_err());
+        orphans.map(|(id, _)| id.to_owned()).collect()
+    }
+}
+
+impl Access {
+    /// Creates a login for a principal. It does not check that the principal is valid.
+    pub fn login(&self, principal: Principal) -> Login {
+        Login { number: self.last_login.fetch_add(1, Ordering::Relaxed) + 1, principal, usage: None }
+    }
+
+    /// Looks up the login for a token's secret. [`Access::standing`] checks whether it has expired.
+    pub fn token(&self, text: &str) -> Option<Login> {
+        if self.operator.matches(text) {
+            return Some(self.login(Principal::Operator));
+        }
+
+        let hash = secrets::hash_token(text.trim());
+        let id = secrets::id_of(&hash);
+        let records = self.records();
+        let token =
+            records.token(id).filter(|token| secrets::is_same(&token.hash, &hash) && !token.logged_out)?;
+        // The token may spell the name in another case.
+        let account = AccountId { serial: token.serial, ..records.account_id(&token.account)? };
+        Some(self.login(Principal::Account(account, Credential::Token(id.into()))))
+    }
+
+    /// Returns the hash of an account's password, and the principal that this password authenticates.
+    pub fn password(&self, name: &str) -> Option<(String, Principal)> {
+        let records = self.records();
+        let account = records.account(name)?;
+        Some((account.password.clone()?, account.password_principal()))
+    }
+
+    /// Returns the principal of a schedule. Version 0.2 stored only the sender's name: such a schedule belongs to the
+    /// account that had the name then, or else to the operator.
+    pub fn schedule_owner(&self, stored: Option<&Principal>, sender: &str) -> Principal {
+        match stored {
+            Some(principal) => principal.clone(),
+            None if self.is_plain() => Principal::Anonymous,
+            None if self.records().at_ms(&records::account(sender)).is_none() => Principal::Operator,
+            None => Principal::Account(AccountId { name: sender.into(), serial: 0 }, Credential::External),
+        }
+    }
+
+    /// Returns when a principal's token expires, in milliseconds since the Unix epoch.
+    pub fn expiry(&self, principal: &Principal) -> Option<i64> {
+        self.records().token(principal.token()?)?.expires_ms
+    }
+
+    /// Checks that a principal's deferred work may continue.
+    ///
+    /// # Errors
+    /// `not-allowed` after account deletion, a ban, a password change or token revocation. Logging out and token
+    /// expiry are not revocations.
+    pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), Refusal> {
+        let Some(account) = principal.account() else { return Ok(()) };
+        let known = self.known.read();
+        known.records.check_chain(principal)?;
+        known.is_welcome(&account.name, now_ms)
+    }
+
+    /// Checks that a connection from `addr` may use a login.
+    ///
+    /// # Errors
+    /// `not-allowed` if the principal was revoked, its token has expired or logged out, or the address is banned.
+    pub fn standing(&self, login: &Login, addr: Option<IpAddr>, now_ms: i64) -> Result<(), Refusal> {
+        if let Some(addr) = addr {
+            self.may_connect(addr, now_ms)?;
+        }
+        self.check_not_revoked(&login.principal, now_ms)?;
+
+        if self.records().is_logged_out(&login.principal) {
+            return refused("your token was revoked");
+        }
+        if self.expiry(&login.principal).is_some_and(|at_ms| at_ms <= now_ms) {
+            return refused("your token has expired");
+        }
+        Ok(())
+    }
+
+    /// Returns the record of a token's use, unless a recent one exists.
+    pub fn note_use(&self, login: &Login, now_ms: i64) -> Option<(String, records::Record)> {
+        let key = records::used(login.principal.token()?);
+        let is_recent = self.records().at_ms(&key).is_some_and(|at_ms| now_ms - at_ms < super::USED_EVERY_MS);
+        (!is_recent).then_some((key, records::Record { at_ms: now_ms, entry: Some(Entry::Used) }))
+    }
+}

@@ -1,0 +1,192 @@
+//! Ownership of channels and consumer groups.
+//!
+//! ACLs grant reading and publishing. Erasing a channel's history, or consuming messages on behalf of other
+//! subscribers, takes more than that, and is authorized here.
+
+use super::context::{in_parts, Asker, Call, Caller, Outcome, Result, Server};
+use crate::access::digest;
+use crate::access::records::{self, Entry};
+use crate::cluster::lists;
+use crate::cluster::questions::{Question, DISK_DEADLINE};
+use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo};
+use hubbub_hub::{Batch, Client, Hub, Key, Login, Principal, Since};
+use hubbub_shared::access::{Kind, Right};
+use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_QUEUES_PER_ACCOUNT};
+use hubbub_shared::names::Pattern;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::reply::HistoryReply;
+use std::sync::{Arc, OnceLock};
+
+/// Checks that the caller is an admin, or created the channel on this connection and may read it.
+pub(super) fn check_owner(server: &Server, caller: &Caller, channel: &str, action: &str) -> Result<()> {
+    let is_creator =
+        caller.client.as_ref().is_some_and(|client| server.hub.channels.is_owner(channel, client));
+    if server.access.is_admin(caller.login.as_deref())
+        || is_creator && caller.may(Right::Read, Kind::Channel, channel, &server.access).is_ok()
+    {
+        return Ok(());
+    }
+    let message = format!("only the channel's owner or an admin can {action}; log in as an admin first");
+    Err(Refusal::new(Code::NotAllowed, message))
+}
+
+/// Finds out whether a channel is unused, and then runs `finish`. Creating an unused channel makes the caller its owner.
+///
+/// A channel that is absent from memory may have history in the database or on another server, so these are asked too.
+/// If one does not answer, the channel counts as used.
+pub(super) fn with_is_unused(
+    call: Call<'_>,
+    channel: &str,
+    finish: impl Fn(Asker<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let Server { hub, access, services, cluster, .. } = call.server;
+    if access.is_plain() || access.is_admin(call.caller.login.as_deref()) {
+        return finish(call.asker(), hub.channels.find(channel).is_none());
+    }
+
+    let (channel, since, limit) = (channel.to_owned(), Since::Start, 1);
+    let look_up = services.archive.get().map(|_| LookUp::Last { channel: channel.clone(), since, limit });
+    let to = Asked { look_up, ..cluster.everyone() };
+    let is_unused = is_unused_here(hub, &channel, call.batch) && to.missing.is_empty();
+    if !is_unused || to.is_nobody() {
+        return finish(call.asker(), is_unused);
+    }
+
+    let verdict = Arc::new(OnceLock::new());
+    let sender = verdict.clone();
+    let collect = Box::new(move |from: Answers<'_>| {
+        let is_empty = |answer: &str| serde_json::from_str(answer).is_ok_and(has_no_messages);
+        let are_empty = from.answers.iter().all(|answer| answer.as_deref().is_ok_and(is_empty));
+        let _ = sender.set(are_empty && from.missing.is_empty());
+        Ok(Finished::GoesOn)
+    });
+    let question = Question::History { channel: channel.clone(), limit, since };
+    let question = &serde_json::to_string(&question).expect("a question serializes to JSON");
+    let reply_to = ReplyTo::Client(call.caller.client()?.clone(), None);
+    services.ask(
+        hub,
+        NewQuestion { question, to, within: DISK_DEADLINE, reply_to, finish: collect },
+        call.batch,
+    );
+
+    in_parts(call, move |asker| {
+        let is_unused = *verdict.get()? && is_unused_here(&asker.server.hub, &channel, asker.batch);
+        let allowed = asker.caller.may(Right::Write, Kind::Channel, &channel, &asker.server.access);
+        Some(allowed.and_then(|()| finish(asker, is_unused)))
+    })
+}
+
+fn is_unused_here(hub: &Hub, name: &str, batch: &mut Batch) -> bool {
+    hub.channels.history.rule(name).is_none()
+        && hub.channels.find(name).is_none_or(|channel| channel.kept().is_none())
+        && has_no_messages(lists::history(hub, name, 1, Since::Start, batch).0)
+}
+
+fn has_no_messages(history: Option<HistoryReply>) -> bool {
+    history.is_none_or(|history| history.messages.is_empty() && !history.truncated)
+}
+
+impl Server {
+    /// Opens a consumer group with acknowledgement. If it has no owner, the caller becomes its owner.
+    ///
+    /// # Errors
+    /// `not-allowed` if the caller may not join the group, and `too-many` if it owns too many groups.
+    pub(super) fn open_group(
+        &self,
+        caller: &Caller,
+        key: &Key,
+        since_ms: Option<i64>,
+        batch: &mut Batch,
+    ) -> Result<()> {
+        let Server { hub, access, .. } = self;
+        let ((pattern, group), login) = (key, caller.login.as_deref());
+        // The record of an owner outlives a group that has expired.
+        let owner = hub.queues.with(key, |_| ()).and_then(|()| self.group_owner(pattern, group));
+        self.check_member(login, owner.as_ref(), pattern, group)?;
+        if owner.is_some() || !access.has_accounts() {
+            return hub.queues.open(&hub.channels, key, since_ms, batch);
+        }
+
+        let owner = caller.principal().without_credential();
+        let mut owned = 0;
+        hub.queues.each(|(pattern, group), _| {
+            owned += usize::from(self.group_owner(pattern, group).as_ref() == Some(&owner));
+        });
+        if owned >= MAX_QUEUES_PER_ACCOUNT && !access.is_admin(login) {
+            let message =
+                format!("an account may own {MAX_QUEUES_PER_ACCOUNT} groups with ack=on; reuse one of yours");
+            return Err(Refusal::new(Code::TooMany, message));
+        }
+
+        hub.queues.open(&hub.channels, key, since_ms, batch)?;
+        let record = (records::group(group, pattern.as_str()), Some(Entry::GroupOwner(owner)));
+        access.apply(vec![record], batch.now.unix_ms);
+        Ok(())
+    }
+
+    /// Checks that a reader of `pattern` may consume the jobs of a group with acknowledgement.
+    pub(super) fn may_join(&self, login: Option<&Login>, pattern: &Pattern, group: &str) -> Result<()> {
+        self.check_member(login, self.group_owner(pattern, group).as_ref(), pattern, group)
+    }
+
+    fn check_member(
+        &self,
+        login: Option<&Login>,
+        owner: Option<&Principal>,
+        pattern: &Pattern,
+        group: &str,
+    ) -> Result<()> {
+        if self.access.is_plain() || self.access.is_admin(login) {
+            return Ok(());
+        }
+        let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
+        let is_anonymous = *principal == Principal::Anonymous;
+
+        let message = match owner.filter(|owner| owner.namespace() != principal.namespace()) {
+            None if !is_anonymous || self.may_write(principal, pattern) => return Ok(()),
+            None => {
+                format!("a group with ack=on needs an account or write access to {pattern}; log in first")
+            }
+            Some(owner)
+                if !is_anonymous && self.may_write(principal, pattern) && self.may_write(owner, pattern) =>
+            {
+                return Ok(());
+            }
+            Some(_) => format!(
+                "the group {group} belongs to another account; choose another name, \
+                 or share it between accounts that all have read-write access to {pattern}"
+            ),
+        };
+        Err(Refusal::new(Code::NotAllowed, message))
+    }
+
+    /// Returns the owner of a group, unless it has none or the account was deleted.
+    fn group_owner(&self, pattern: &Pattern, group: &str) -> Option<Principal> {
+        let records = self.access.records();
+        match records.get(&records::group(group, pattern.as_str()))? {
+            Entry::GroupOwner(owner) if records.check_current(owner).is_ok() => Some(owner.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns the internal name of a group without acknowledgement: a NATS queue group or an MQTT shared subscription.
+    ///
+    /// A member takes messages away from the other members. So accounts share a group only if they may write to its
+    /// channels, and the groups of other principals are private to them.
+    pub fn queue_group(&self, client: &Client, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
+        let principal = client.principal().without_credential();
+        let is_trusted = principal != Principal::Anonymous || !self.access.has_accounts();
+        let is_shared = self.access.is_plain() || is_trusted && self.may_write(&principal, pattern);
+        // A name as long as a digest is always hashed, so that no client can spell the name of a private group.
+        if is_shared && group.len() < MAX_NAME_BYTES {
+            return group.clone();
+        }
+        let namespace = if is_shared { "*".to_owned() } else { principal.namespace() };
+        digest(&[&namespace, group]).into()
+    }
+
+    fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
+        let login = self.access.login(principal.clone());
+        self.access.may(Some(&login), None, Right::Write, Kind::Channel, pattern.as_str()).is_ok()
+    }
+}

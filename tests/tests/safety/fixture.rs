@@ -1,0 +1,45 @@
+//! Set-up for tests that need accounts.
+
+use hubbub_tests::{wait, Client, Encoding, Hub};
+
+pub const PASSWORD: &str = "correct-horse";
+
+/// Adds the admin `ann`, and returns a connection of the operator.
+pub fn with_admin(hub: &Hub) -> Client {
+    let mut operator = hub.operator();
+    operator.ask("account add ann role=admin").ok();
+    operator
+}
+
+/// Runs `token create` with these arguments, and returns the secret.
+#[track_caller]
+pub fn token(issuer: &mut Client, arguments: &str) -> String {
+    issuer.ask(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned()
+}
+
+/// Adds an account with these rules and [`PASSWORD`], and returns a token for it.
+#[track_caller]
+pub fn account(operator: &mut Client, name: &str, rules: &str) -> String {
+    operator.ask(&format!("account add {name} can={rules} {PASSWORD}")).ok();
+    token(operator, name)
+}
+
+/// Logs in with a token, or with a name and a password. Returns `None` if that is refused.
+pub fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
+    let mut client = hub.client(Encoding::Json);
+    let is_accepted = client.ask(&format!("login {credential}")).whole().get("ok").is_some();
+    is_accepted.then_some(client)
+}
+
+/// Logs in, as soon as the credential has reached this server.
+pub fn login(hub: &Hub, credential: &str) -> Client {
+    wait::until("the login to succeed", || try_login(hub, credential))
+}
+
+/// Returns the payloads in a channel's history.
+#[track_caller]
+pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
+    let reply = client.ask(&format!("history {channel}"));
+    let messages = reply.json()["messages"].as_array().unwrap();
+    messages.iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
+}

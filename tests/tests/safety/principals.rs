@@ -1,0 +1,184 @@
+//! A principal is an account id and a credential. Revoking it ends everything derived from it.
+
+use crate::fixture::{account, history, login, token, try_login, with_admin, PASSWORD};
+use hubbub_tests::brokers::Connect;
+use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
+use serde_json::json;
+
+fn schedules(client: &mut Client) -> usize {
+    client.ask("schedules").json()["schedules"].as_array().unwrap().len()
+}
+
+/// Exchanges a password for a token, as `hubbub login` and the web client do.
+fn session(hub: &Hub, name: &str) -> String {
+    token(&mut login(hub, &format!("{name} {PASSWORD}")), name)
+}
+
+#[test]
+fn revocation_ends_connections_tokens_schedules_sessions_and_wills_on_another_server() {
+    for revocation in
+        ["account delete eve", "ban eve", "account change eve other-password", "token delete TOKEN"]
+    {
+        let mut cluster = Cluster::start(2);
+        let mut operator = with_admin(cluster.hub(0));
+        account(&mut operator, "eve", "read-write=>");
+        let stolen = session(cluster.hub(0), "eve");
+        let derived = token(&mut login(cluster.hub(1), &stolen), "eve");
+
+        let mut eve = login(cluster.hub(1), &derived);
+        eve.ask("name backup").ok();
+        eve.ask("schedule ops 1h late").ok();
+        // The schedule's principal must come from the database.
+        cluster.kill(1);
+        cluster.restart(1);
+        cluster.wait_joined();
+        assert_eq!(schedules(&mut operator), 1);
+
+        let mut eve = login(cluster.hub(1), &derived);
+        let connect = Connect {
+            id: "app",
+            expiry_s: 255,
+            token: &derived,
+            will: Some(("ops", 0)),
+            ..Connect::default()
+        };
+        let mut device = connect.to(cluster.hub(1));
+        device.subscribe("news", 1);
+
+        operator.ask(&revocation.replace("TOKEN", &stolen)).ok();
+        eve.closed_with("not-allowed");
+        device.socket.rest();
+        assert!(try_login(cluster.hub(1), &derived).is_none(), "{revocation}");
+        assert_eq!(schedules(&mut operator), 0, "{revocation}");
+        wait::until("the session to end", || {
+            (operator.ask("publish news x").json()["subscribers"] == 0).then_some(())
+        });
+        operator.ask("publish ops marker").ok();
+        assert_eq!(history(&mut operator, "ops"), ["marker"], "{revocation}");
+    }
+}
+
+#[test]
+fn a_schedule_is_authorized_again_when_it_is_due() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    operator.ask("subscribe ops").ok();
+    operator.ask("account add eve role=admin").ok();
+    let mut eve = login(&hub, &token(&mut operator, "eve"));
+    eve.ask("name backup").ok();
+
+    // Pipelined, so that the demotion does not wait for the schedule's commit.
+    eve.say("schedule ops 2s denied");
+    eve.say("account change eve role=user");
+    hub.logged("cannot publish what was scheduled");
+    operator.nothing_more();
+}
+
+#[test]
+fn a_schedule_cannot_outlive_its_token() {
+    let hub = Hub::start();
+    let mut ann = login(&hub, &token(&mut with_admin(&hub), "ann expires=1h"));
+    assert!(ann.ask("schedule ops 2h x").refusal().1.contains("your token expires"));
+    ann.ask("schedule ops 30m x").ok();
+}
+
+#[test]
+fn logging_out_and_changing_ones_password_spare_the_tokens_of_other_accounts() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    operator.ask(&format!("account change ann {PASSWORD}")).ok();
+    operator.ask("account add ci can=write=builds").ok();
+    let laptop = session(&hub, "ann");
+    let mut ann = login(&hub, &laptop);
+    let (own, ci) = (token(&mut ann, "ann"), token(&mut ann, "ci"));
+    ann.ask("schedule ops 1h reminder").ok();
+
+    ann.say(&format!("token delete {laptop}"));
+    ann.closed_with("not-allowed");
+    assert_eq!([&laptop, &own, &ci].map(|token| try_login(&hub, token).is_some()), [false, false, true]);
+    assert_eq!(schedules(&mut operator), 1);
+
+    let [mut ann, mut thief] = [(); 2].map(|()| login(&hub, &format!("ann {PASSWORD}")));
+    ann.ask("password another-horse").ok();
+    thief.closed_with("not-allowed");
+    ann.ask("publish ops x").ok();
+    assert!(try_login(&hub, &ci).is_some());
+
+    operator.ask("account change ann reset-by-operator").ok();
+    assert!(try_login(&hub, &ci).is_none());
+    assert_eq!(operator.ask("access").json()["tokens"], json!([]));
+}
+
+#[test]
+fn a_recreated_account_inherits_nothing() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let old_token = account(&mut operator, "bob", "read=ops");
+    let connect = Connect { id: "app", expiry_s: 255, token: &old_token, ..Connect::default() };
+    connect.to(&hub).leave();
+    let mut old = login(&hub, &format!("bob {PASSWORD}"));
+
+    let commands = [
+        json!({"op": "account", "action": "delete", "name": "bob"}),
+        json!({"op": "account", "action": "add", "name": "bob", "role": "admin"}),
+    ];
+    operator.socket().send(commands.map(|command| format!("{command}\n")).concat());
+    assert!(old.closed_with("not-allowed").contains("deleted"));
+    assert!(try_login(&hub, &old_token).is_none());
+    assert!(!Connect { token: &token(&mut operator, "bob"), ..connect }.to(&hub).was_there);
+}
+
+#[test]
+fn a_second_login_drops_the_state_of_the_first() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut client = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    for line in ["subscribe secret", "serve vault", "create notes", "subscribe jobs group=g ack=on"] {
+        client.ask(line).ok();
+    }
+    operator.ask("publish jobs pay").ok();
+    let job = client.event();
+
+    client.ask(&format!("login {}", account(&mut operator, "eve", "read=jobs,read-write=notes"))).ok();
+    let me = client.ask("whoami");
+    assert_eq!((&me.json()["name"], &me.json()["channels"]), (&json!("eve"), &json!([])));
+    assert_eq!(operator.ask("request vault x").code(), "no-responders");
+    assert_eq!(client.ask("delete notes").code(), "not-allowed");
+    assert_eq!(client.ask(&format!("ack {}", job.get("delivery").as_str().unwrap())).code(), "bad-argument");
+}
+
+#[test]
+fn a_new_account_takes_its_name_from_connected_clients() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.ask("allow everyone ops write").ok();
+    operator.ask("subscribe ops").ok();
+    let mut native = hub.named(Encoding::Json, "ann");
+    let mut device = Connect { id: "ann", ..Connect::default() }.to(&hub);
+
+    with_admin(&hub);
+    wait::until("the rename", || (operator.ask("clients ann").json()["clients"] == json!([])).then_some(()));
+    native.ask("publish ops x").ok();
+    device.publish("ops", "x", false);
+    for _ in 0..2 {
+        assert_ne!(operator.event().get("from"), "ann");
+    }
+}
+
+#[test]
+fn an_account_cannot_pose_as_another() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    operator.ask("account add bob").ok();
+    operator.ask("account delete bob").ok();
+
+    for name in ["ann", "ann.", "Ann_", "_ann", "ann[admin]", "bob", "b0b"] {
+        assert_eq!(eve.ask(&format!("name {name}")).code(), "name-taken", "{name}");
+    }
+    assert_eq!(operator.ask("account add ann.").code(), "name-taken");
+
+    eve.ask("name eve-phone").ok();
+    operator.ask("kick eve").ok();
+    eve.closed_with("not-allowed");
+}

@@ -1,0 +1,192 @@
+//! Read and write access grant nothing beyond reading and publishing.
+
+use crate::fixture::{account, history, login, token, with_admin};
+use hubbub_shared::limits::MAX_QUEUES_PER_ACCOUNT;
+use hubbub_tests::brokers::{Connect, Nats};
+use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
+use serde_json::json;
+
+#[test]
+fn cancelling_needs_write_access_and_ownership_on_every_server() {
+    let cluster = Cluster::start(2);
+    let mut operator = with_admin(cluster.hub(0));
+    operator.ask("allow everyone status read").ok();
+    let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "write=status"));
+    let read_only = token(&mut operator, "bob can=read=status");
+    let schedule = |client: &mut Client| {
+        format!("cancel {}", client.ask("schedule status 1h x").json()["id"].as_str().unwrap())
+    };
+    let cancels = [schedule(&mut login(cluster.hub(0), &bob)), schedule(&mut operator)];
+
+    for hub in cluster.hubs() {
+        for mut client in [login(hub, &eve), login(hub, &read_only), hub.client(Encoding::Json)] {
+            assert_eq!(cancels.each_ref().map(|cancel| client.ask(cancel).code()), ["not-allowed"; 2]);
+        }
+    }
+    login(cluster.hub(1), &bob).ask(&cancels[0]).ok();
+}
+
+#[test]
+fn a_reader_cannot_take_the_jobs_of_another_account() {
+    const JOIN: &str = "subscribe jobs group=workers ack=on";
+    let mut cluster = Cluster::start(2);
+    let mut operator = with_admin(cluster.hub(0));
+    operator.ask("allow everyone jobs read").ok();
+    login(cluster.hub(0), &account(&mut operator, "worker", "read-write=jobs")).ask(JOIN).ok();
+    let colleague = account(&mut operator, "colleague", "read-write=jobs");
+    let eve = account(&mut operator, "eve", "read=jobs");
+    cluster.terminate(0);
+    cluster.restart(0);
+
+    for hub in cluster.hubs() {
+        assert_eq!(login(hub, &eve).ask(JOIN).code(), "not-allowed");
+        assert_eq!(hub.client(Encoding::Json).ask("subscribe jobs group=new ack=on").code(), "not-allowed");
+        login(hub, &colleague).ask(JOIN).ok();
+    }
+}
+
+#[test]
+fn a_reader_has_a_quota_of_its_own_groups() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let [mut eve, mut bob] =
+        ["eve", "bob"].map(|name| login(&hub, &account(&mut operator, name, "read=jobs")));
+    for n in 0..MAX_QUEUES_PER_ACCOUNT {
+        eve.ask(&format!("subscribe jobs group=g{n} ack=on")).ok();
+    }
+    assert_eq!(eve.ask("subscribe jobs group=more ack=on").code(), "too-many");
+    eve.ask("subscribe jobs group=g0 ack=on").ok();
+    bob.ask("subscribe jobs group=more ack=on").ok();
+}
+
+#[test]
+fn a_reader_cannot_drain_a_queue_group_over_any_protocol() {
+    let hub = Hub::with(["--nats", "127.0.0.1:0"]);
+    let mut operator = with_admin(&hub);
+    let mut workers =
+        ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read-write=jobs")));
+    let eve = account(&mut operator, "eve", "read=jobs");
+    let (mut native, mut nats) = (login(&hub, &eve), Nats::to(&hub, &eve));
+    let mut mqtt = Connect { token: &eve, ..Connect::default() }.to(&hub);
+    for client in workers.iter_mut().chain([&mut native]) {
+        client.ask("subscribe jobs group=g").ok();
+    }
+    assert_eq!((nats.say("SUB jobs g 1").as_str(), mqtt.subscribe("$share/g/jobs", 0)), ("", 0));
+
+    for _ in 0..10 {
+        operator.ask("publish jobs x").ok();
+    }
+    assert_eq!(workers.map(|mut worker| worker.events_so_far().len()), [5, 5]);
+}
+
+#[test]
+fn a_reader_cannot_store_messages_in_inboxes() {
+    let hub = Hub::start();
+    let eve = account(&mut with_admin(&hub), "eve", "read=status");
+    for line in ["publish $inbox x", "schedule $inbox 1h x", "schedule $inbox.a.b 1h x", "create $inbox.a.b"]
+    {
+        assert_eq!(login(&hub, &eve).ask(line).code(), "not-allowed", "{line}");
+    }
+    assert_eq!(Connect { token: &eve, ..Connect::default() }.to(&hub).publish("$inbox/a/b", "x", true), 0x87);
+}
+
+#[test]
+fn a_writer_cannot_erase_history_through_any_server() {
+    let cluster = Cluster::start(2);
+    let mut operator = with_admin(cluster.hub(0));
+    let eve = account(&mut operator, "eve", "read-write=>,write=dropbox");
+    for (hub, channel) in cluster.hubs().iter().zip(["near", "far"]) {
+        operator.ask(&format!("publish {channel} evidence")).ok();
+        let mut eve = login(hub, &eve);
+        for keep in ["1s", "forever/1B", "none"] {
+            assert_eq!(eve.ask(&format!("create {channel} keep={keep}")).code(), "not-allowed");
+        }
+        eve.ask(&format!("create {channel}")).ok();
+        assert_eq!(eve.ask(&format!("delete {channel}")).code(), "not-allowed");
+        assert_eq!(history(&mut operator, channel), ["evidence"]);
+    }
+
+    let mut owner = login(cluster.hub(1), &eve);
+    owner.ask("create dropbox").ok();
+    assert_eq!(owner.ask("delete dropbox").code(), "not-allowed");
+    owner.ask("create own keep=30d").ok();
+    login(cluster.hub(1), &eve).ask("create own keep=30d").ok();
+    for line in ["publish own x", "create own keep=1d", "delete own"] {
+        owner.ask(line).ok();
+    }
+}
+
+#[test]
+fn direct_messages_bypass_narrow_tokens_on_every_server() {
+    let cluster = Cluster::start(2);
+    let mut operator = with_admin(cluster.hub(0));
+    for (hub, name) in cluster.hubs().iter().zip(["bob", "carol"]) {
+        let full = account(&mut operator, name, "read-write=>");
+        let mut script = login(hub, &token(&mut operator, &format!("{name} can=write=builds.>")));
+        script.ask_object(json!({"op": "hello", "direct": true})).ok();
+        wait::until("presence", || operator.ask(&format!("whois {name}")).whole().get("ok").map(drop));
+
+        operator.ask(&format!("msg {name} secret")).ok();
+        script.nothing_more();
+        assert_eq!(login(cluster.hub(0), &full).event().get("data"), "secret");
+    }
+}
+
+#[test]
+fn one_sender_cannot_fill_an_offline_inbox() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "write=person:>"));
+    for _ in 0..100 {
+        eve.ask("msg ann spam").ok();
+    }
+    assert_eq!(eve.ask("msg ann spam").code(), "too-many");
+    operator.ask("msg ann fire").ok();
+}
+
+#[test]
+fn idempotency_keys_are_scoped_to_the_account_and_the_target() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    operator.ask("create durable keep=1d").ok();
+    let mut recipients = ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read=>")));
+
+    for name in ["eve", "bob"] {
+        let tokens = [account(&mut operator, name, "write=>"), token(&mut operator, name)];
+        for mut client in tokens.map(|token| login(&hub, &token)) {
+            for channel in ["recent", "durable"] {
+                client
+                    .ask_object(json!({"op": "publish", "channel": channel, "data": name, "once": "k1"}))
+                    .ok();
+            }
+            for to in ["one", "two"] {
+                client.ask_object(json!({"op": "msg", "to": to, "data": name, "once": "k1"})).ok();
+            }
+        }
+        for service in ["vault", "mail"] {
+            operator.ask(&format!("serve {service}")).ok();
+            let mut client = login(&hub, &token(&mut operator, name));
+            client.say_object(json!({"op": "request", "service": service, "once": "k1"}));
+            let request = operator.event();
+            operator.ask(&format!("respond {} {name}", request.get("request_id").as_str().unwrap())).ok();
+            assert_eq!(client.reply("request").json()["data"], name);
+        }
+    }
+
+    assert_eq!(["recent", "durable"].map(|channel| history(&mut operator, channel)), [["eve", "bob"]; 2]);
+    assert_eq!(recipients.each_mut().map(|client| client.events_so_far().len()), [2, 2]);
+}
+
+#[test]
+fn a_subscriber_cannot_intercept_nats_requests_to_a_service() {
+    let hub = Hub::with(["--nats", "127.0.0.1:0"]);
+    let mut operator = with_admin(&hub);
+    operator.ask("serve vault").ok();
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read=vault"));
+    eve.ask("subscribe vault").ok();
+
+    let mut bob = Nats::to(&hub, &account(&mut operator, "bob", "read-write=>"));
+    bob.say("SUB _INBOX.b 1|PUB vault _INBOX.b 6|secret");
+    assert_eq!(operator.event().get("data"), "secret");
+    eve.nothing_more();
+}
