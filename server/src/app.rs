@@ -70,7 +70,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         &cluster.name,
         &cluster.origin,
         config.limits.clone(),
-        vec![services.clone(), cluster.clone(), cluster.access.clone()],
+        vec![services.clone(), cluster.clone()],
     );
     let writer = Writer::start(Arc::new(hub));
     let hub = &writer.hub;
@@ -97,6 +97,8 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut batch);
     writer.finish(batch).await;
     server.services.pool.set_max_threads(config.workers);
+    server.passwords.set_max_threads(config.workers);
+    rt::spawn(expire_provisional(server.clone(), writer.clone()));
     rt::spawn(expire_replies(server.clone(), writer.clone()));
     rt::spawn(deliver_results(server.clone(), writer.clone()));
     if let Some(store) = &store {
@@ -401,6 +403,25 @@ fn watch_stdin(server: Arc<Server>, within: Duration) -> io::Result<()> {
         server.ask_drain(within);
     };
     watcher.spawn(watch).map(drop)
+}
+
+/// Closes connections that do not log in within their time.
+async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
+    const INTERVAL: Duration = Duration::from_millis(500);
+    loop {
+        let added = server.hub.provisional.added.listen();
+        let clients = server.hub.provisional.all();
+        if clients.is_empty() {
+            added.await;
+        }
+        let mut batch = Batch::new(Now::read());
+        for client in clients {
+            server.expire_provisional(&client, &mut batch);
+            writer.pace(&mut batch).await;
+        }
+        writer.finish(batch).await;
+        rt::sleep(INTERVAL).await;
+    }
 }
 
 /// Sends the pool's results to the clients.

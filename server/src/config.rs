@@ -23,7 +23,7 @@ pub use web::Web;
 use crate::logging::LogFormat;
 use crate::retention;
 use clap::ArgMatches;
-use hubbub_hub::usage::Allowance;
+use hubbub_hub::quota::Allowance;
 use hubbub_hub::Retention;
 use hubbub_shared::limits::Limits;
 use hubbub_shared::names::Pattern;

@@ -12,6 +12,7 @@
 //! The reader never stops reading. Lines that the writer cannot pass on are dropped and counted, and one line
 //! reports the count.
 
+pub mod audit;
 mod render;
 
 pub use render::LogFormat;

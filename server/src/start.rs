@@ -135,7 +135,6 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let mut access = Access::new(token, anonymous);
     access.allow_shutdown = config.allow_shutdown;
     access.allowance = config.allowance;
-    access.is_behind_proxy = config.web.base_url.is_some();
     let cluster = Arc::new(ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into()));
     cluster.serves_at(client_addr, Some(peer_port.addr));
     let serving = Serving {

@@ -45,7 +45,10 @@ impl Protocol for Faulty {
                 out.extend(b"partial");
                 panic!("in an encoder");
             })),
-            "worker" => self.job = Slow::start(&self.server, &self.client, || panic!("in a worker")).ok(),
+            "worker" => {
+                self.job =
+                    Slow::start(&self.server.services.pool, &self.client, || panic!("in a worker")).ok()
+            }
             _ => {}
         }
         line.len()

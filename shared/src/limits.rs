@@ -35,6 +35,8 @@ pub const DEFAULT_LIST_ROWS: usize = 1_000;
 pub const MAX_TOKEN_RULES: usize = 100;
 /// Rules of one account, or of `everyone`; over it: `too-many`. A guess at 30 µs per authorization.
 pub const MAX_ACCOUNT_RULES: usize = 1_000;
+/// Distinct filters of HTTP streams on one server. A guess at a millisecond per message; over it: status 429.
+pub const MAX_STREAM_FILTERS: usize = 500;
 /// Services that one client may offer. A guess; over it: `too-many`.
 pub const MAX_SERVICES_PER_CLIENT: usize = 100;
 /// The longest duration in a command or an option: 1,000 years, so that timestamps keep a four-digit year. Over it:

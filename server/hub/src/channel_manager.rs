@@ -532,6 +532,7 @@ impl ChannelManager {
                 return Err(Refusal::new(Code::TooMany, message));
             }
         }
+        let new = Subscription { leases: client.lease_subscription(&new, SUBSCRIPTION_BYTES)?, ..new };
         // Open the channel before taking the client's lock, because that may have to make room.
         let literal = pattern.to_channel();
         let mut channel = literal.as_ref().map(|name| self.open(name.as_str(), now)).transpose()?;

@@ -4,13 +4,13 @@ use crate::batch::Batch;
 use crate::format::Format;
 use crate::outbox::Outbox;
 use crate::principal::Principal;
+use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
 use crate::stream::Stream;
 use crate::time::{seconds, Now, Stamp};
-use crate::usage::Usage;
 use futures::task::AtomicWaker;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::names::{ClientName, Pattern};
-use hubbub_shared::refusal::Code;
+use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -49,6 +49,10 @@ pub struct Client {
     /// Wakes the connection's task when the hub closes the connection, or when a reply arrives that the task waits
     /// for.
     pub task: AtomicWaker,
+    /// Its quota and connection leases. No other lock of the client is taken inside this one.
+    pub admission: Mutex<Admission>,
+    /// Set while it is anonymous and its address has too many connections. It may then only log in.
+    pub is_over_quota: AtomicBool,
     stream: Option<Box<dyn Stream>>,
     /// The format until the client's protocol is known.
     first_format: &'static Format,
@@ -86,15 +90,13 @@ struct Extra {
     last_words: Option<Box<[u8]>>,
 }
 
-/// Whose connection it is. Without a login, a connection has this only if its use is limited.
+/// Whose connection it is.
 #[derive(Debug)]
 pub struct Login {
     /// Differs from that of every other login.
     pub number: u32,
     /// The identity that the connection acts under.
     pub principal: Principal,
-    /// What this user does, if that is limited.
-    pub usage: Option<Arc<Usage>>,
 }
 
 /// Whose connection it is. Connections of the same owner may use one name.
@@ -187,12 +189,21 @@ pub struct Subscription {
     /// With a handler, it gets its own copy of each message, and the client may have others of the same pattern under other
     /// numbers. Without one, the client gets one copy for all its subscriptions.
     pub handler: Option<Arc<dyn Handler>>,
+    /// The quota charges for its memory and its channel, set when it is added.
+    pub leases: [Lease; 2],
 }
 
 impl Subscription {
     /// A subscription without group or number.
     pub fn to(pattern: Pattern) -> Subscription {
-        Subscription { pattern, group: None, number: 0, terms: None, handler: None }
+        Subscription {
+            pattern,
+            group: None,
+            number: 0,
+            terms: None,
+            handler: None,
+            leases: Default::default(),
+        }
     }
 
     /// Whether one replaces the other.
@@ -234,6 +245,8 @@ impl Client {
             awaits_room: AtomicBool::new(false),
             was_refused: AtomicBool::new(false),
             task: AtomicWaker::new(),
+            admission: Mutex::default(),
+            is_over_quota: AtomicBool::new(false),
             stream,
             first_format,
             format: OnceLock::new(),
@@ -369,7 +382,47 @@ impl Client {
 
     /// Whose connection it is.
     pub fn owner(&self) -> Owner {
-        Owner::new(self.account(), self.addr.ip())
+        Owner::new(self.account(), self.ip())
+    }
+
+    /// The quota that its resources are charged to.
+    pub fn quota(&self) -> Option<Quota> {
+        self.admission.lock().quota.clone()
+    }
+
+    /// The tenant of its quota.
+    pub fn tenant(&self) -> Tenant {
+        self.admission.lock().quota.as_ref().map(|quota| quota.tenant).unwrap_or_default()
+    }
+
+    /// The rate limiter of its tenant, if rates are limited.
+    pub fn rate_limiter(&self) -> Option<Arc<RateLimiter>> {
+        self.admission.lock().quota.as_ref()?.rate.clone()
+    }
+
+    /// Charges `bytes` of memory to its quota. Fails with `too-many` if that is used up.
+    pub fn lease_memory(&self, bytes: usize) -> Result<Lease, Refusal> {
+        let quota = &self.admission.lock().quota;
+        quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire(Resource::Memory, bytes))
+    }
+
+    /// Charges a channel or filter to its quota. Fails with `too-many` if that is used up.
+    pub fn lease_shared(&self, resource: Resource, item: impl std::hash::Hash) -> Result<Lease, Refusal> {
+        let quota = &self.admission.lock().quota;
+        quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire_shared(resource, item))
+    }
+
+    /// Returns the leases for a subscription of `bytes`, reusing those of the one that it replaces.
+    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 2], Refusal> {
+        if !self.tenant().is_limited() {
+            return Ok(Default::default());
+        }
+        if let Some(old) = self.state.lock().subscriptions.iter().find(|old| old.is_same(new)) {
+            return Ok(old.leases.clone());
+        }
+        let channel =
+            (!new.pattern.is_wild()).then(|| self.lease_shared(Resource::Channels, new.pattern.as_str()));
+        Ok([self.lease_memory(bytes)?, channel.transpose()?.unwrap_or_default()])
     }
 
     /// Whether it was removed from the hub.

@@ -212,7 +212,7 @@ mod tests {
         let principal = account.map_or(Principal::Anonymous, |name| {
             Principal::Account(AccountId { name: name.into(), serial: 1 }, Credential::External)
         });
-        client.set_login(Arc::new(Login { number: 1, principal, usage: None }));
+        client.set_login(Arc::new(Login { number: 1, principal }));
     }
 
     fn keys(clients: &ClientManager, name: &str) -> Vec<u64> {

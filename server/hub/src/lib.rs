@@ -28,6 +28,7 @@ pub mod order;
 pub mod outbox;
 mod principal;
 pub mod queues;
+pub mod quota;
 mod remote;
 mod schedules;
 mod size;
@@ -35,7 +36,6 @@ mod stream;
 mod subscribers;
 mod sys_event;
 pub mod time;
-pub mod usage;
 mod values;
 
 pub use batch::{Batch, Dirty, MAX_WORK, NANOSECONDS_A_UNIT};
@@ -106,6 +106,8 @@ pub struct Hub {
     pub origin: String,
     /// The connected clients.
     pub clients: ClientManager,
+    /// The connections that are evicted when the server is full.
+    pub provisional: quota::Provisional<Client>,
     /// The channels and their subscribers.
     pub channels: ChannelManager,
     /// What was published with a key. Taken before the locks of channels, and held while such a run is published.
@@ -132,6 +134,7 @@ impl Hub {
             name: name.to_owned(),
             origin: origin.to_owned(),
             clients: ClientManager::new(limits.max_queue),
+            provisional: quota::Provisional::default(),
             channels: ChannelManager::new(&limits),
             once: Mutex::default(),
             schedules: Mutex::default(),
@@ -193,6 +196,7 @@ impl Hub {
         let Some((belongings, info)) = self.clients.close(client, &reason, &self.name, batch.now) else {
             return;
         };
+        client.admission.lock().connection = None;
         if slow {
             self.counters.slow_consumers.add(1);
         }
@@ -216,13 +220,11 @@ impl Hub {
         self.queues.client_closed(client, batch);
         let left_out = self.closings.lock().one_more(batch.now.instant);
         if let Some(clients) = left_out.filter(|clients| *clients > 0) {
-            log::info!(clients; "more clients were closed before");
+            log::debug!(clients; "more clients were closed before");
         }
         if left_out.is_some() {
-            // A program may send each request over a new connection.
-            let level = if info.encoding == "http" { log::Level::Debug } else { log::Level::Info };
-            log::log!(
-                level, client = info.name.as_str(), id = info.client_id.as_str(), addr:% = client.addr,
+            log::debug!(
+                client = info.name.as_str(), id = info.client_id.as_str(), addr:% = client.addr,
                 encoding = info.encoding.as_str(), seconds = info.duration_s, reason = reason.as_str(),
                 messages_in = info.messages_in, messages_out = info.messages_out;
                 "client closed"
@@ -231,7 +233,7 @@ impl Hub {
         let closed = SysEvent::ClientClosed {
             client_id: client.id,
             name: &info.name,
-            ip: client.addr.ip(),
+            ip: client.ip(),
             port: client.addr.port(),
             server: &info.server,
             duration_s: info.duration_s,

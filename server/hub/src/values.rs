@@ -2,16 +2,19 @@
 //! messages and sessions. Of two values with one key the later one counts, and a deletion is a value too. So the servers
 //! agree, in whatever order they hear of changes. This file only notes what changed: others send it and save it.
 
+use crate::quota::Tenant;
 use event_listener::Event;
 use hubbub_shared::limits::{Limits, MAX_DELETED_VALUES, MAX_VALUE_BYTES};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 
 /// Memory of a value beside its key and its text. A guess at its share of the tables.
 const OVERHEAD: usize = 128;
+/// The start of a text that is charged to a tenant. As part of the text, it is saved and replicated with it.
+const TAG: &str = "{\"quota\":\"";
 
 /// The state of a key. The greater one wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,8 @@ struct State {
     deleted: BTreeMap<String, VecDeque<(Arc<str>, Value)>>,
     /// The size of all that are not deleted.
     bytes: usize,
+    /// The part of `bytes` that is charged to each tenant.
+    charged: HashMap<Tenant, usize>,
     untold: BTreeSet<Arc<str>>,
     unsaved: BTreeSet<Arc<str>>,
     heard: BTreeSet<Arc<str>>,
@@ -70,6 +75,29 @@ impl Values {
         let state = self.state.lock();
         let replaced = || state.all.get(key).and_then(|old| old.text.as_ref()).map_or(0, |text| text.len());
         state.bytes + bytes <= self.max_bytes / 100 * percent || bytes <= replaced()
+    }
+
+    /// Adds a member to a non-empty JSON object that charges it to `tenant` while it is stored.
+    pub fn tag(object: String, tenant: Tenant) -> String {
+        match object.strip_prefix('{').filter(|_| tenant.is_limited()) {
+            Some(members) => format!("{TAG}{tenant}\",{members}"),
+            None => object,
+        }
+    }
+
+    /// The tenant that [`Values::tag`] has recorded in a text.
+    pub fn tenant_of(text: &str) -> Option<Tenant> {
+        Tenant::parse(text.strip_prefix(TAG)?.split_once('"')?.0)
+    }
+
+    /// Whether `tenant` may store `bytes` under `key`, within its fair share of `percent` of the capacity.
+    pub fn is_within_quota(&self, tenant: Tenant, key: &str, bytes: usize, percent: usize) -> bool {
+        let state = self.state.lock();
+        let old = state.all.get(key).and_then(|old| old.text.as_deref());
+        let replaced = old.filter(|old| Values::tenant_of(old) == Some(tenant)).map_or(0, str::len);
+        let held = state.charged.get(&tenant).copied().unwrap_or_default();
+        bytes <= replaced
+            || tenant.may_hold(held + bytes - replaced, state.bytes, self.max_bytes / 100 * percent)
     }
 
     /// Sets the text of a key, or deletes it. The caller has asked for room.
@@ -188,9 +216,20 @@ impl State {
             None => Arc::from(key),
         };
         let size = |text: &str| OVERHEAD + key.len() + text.len();
-        self.bytes += value.text.as_deref().map_or(0, size);
-        self.bytes -=
-            self.all.insert(key.clone(), value.clone()).and_then(|old| old.text).map_or(0, |old| size(&old));
+        if let Some(new) = &value.text {
+            self.bytes += size(new);
+            if let Some(tenant) = Values::tenant_of(new) {
+                *self.charged.entry(tenant).or_default() += size(new);
+            }
+        }
+        if let Some(old) = self.all.insert(key.clone(), value.clone()).and_then(|old| old.text) {
+            self.bytes -= size(&old);
+            if let Some((tenant, held)) =
+                Values::tenant_of(&old).and_then(|it| self.charged.remove_entry(&it))
+            {
+                self.charged.extend((held > size(&old)).then(|| (tenant, held - size(&old))));
+            }
+        }
         if value.text.is_some() {
             return Some(key);
         }

@@ -2,27 +2,24 @@
 //! operation asks here, and no protocol decides by itself. A hub that nobody has set up lets everybody on its own machine
 //! do everything.
 
-mod attempts;
 mod names;
 pub mod operator;
 mod principals;
 pub mod records;
 pub mod rules;
 mod secrets;
+pub mod throttle;
 mod view;
 
-pub use attempts::network;
-pub use secrets::{digest, hash_password, matches_password, name_token, new_token, unguessable, Recent};
+pub use secrets::{digest, hash_password, matches_password, name_token, new_token, unguessable};
 pub use view::View;
 
-use attempts::Attempts;
 use event_listener::Event;
-use hubbub_hub::usage::{Allowance, Usage};
-use hubbub_hub::{Batch, Client, Hub, Login, Observer, Principal};
+use hubbub_hub::quota::Allowance;
+use hubbub_hub::{Client, Login, Principal};
 use hubbub_shared::access::{Access as Given, Kind, Right, Rule, Subject};
 use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::ClientInfo;
 use names::ReservedNames;
 use operator::Token;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -33,14 +30,11 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// How long it is remembered that a message was delivered to somebody who had been away.
 pub const DELIVERED_MS: i64 = 86_400_000;
 /// The most records: accounts, tokens, rules and bans. A guess at some ten megabytes.
 const MAX_RECORDS: usize = 100_000;
-/// Users whose use is remembered. Beyond that, those who are quiet are forgotten.
-const MAX_USERS: usize = 10_000;
 /// A token's last use is noted once in this time, because all servers hear of it.
 const USED_EVERY_MS: i64 = 60_000;
 
@@ -61,19 +55,12 @@ pub struct Access {
     anonymous: AnonymousPolicy,
     /// What each user may do.
     pub allowance: Allowance,
-    /// Whether a proxy on this machine passes on the requests of others.
-    pub is_behind_proxy: bool,
-    users: Mutex<HashMap<Box<str>, Arc<Usage>>>,
     known: RwLock<Known>,
     /// Changes whenever somebody's rights may have changed.
     version: AtomicU32,
     /// Whether nothing was ever decided, so that everybody may do everything.
     is_plain: AtomicBool,
     last_login: AtomicU32,
-    /// Wrong logins.
-    pub attempts: Mutex<Attempts>,
-    /// Right passwords.
-    pub recent: Mutex<Recent>,
     /// What was decided, and is still to be told to other servers.
     news: Mutex<Vec<(String, Record)>>,
     /// Notified when rights may have changed.
@@ -104,14 +91,10 @@ impl Access {
             allow_shutdown: false,
             anonymous,
             allowance: Allowance::default(),
-            is_behind_proxy: false,
-            users: Mutex::default(),
             known: RwLock::default(),
             version: AtomicU32::new(0),
             is_plain: AtomicBool::new(anonymous == AnonymousPolicy::Open),
             last_login: AtomicU32::new(0),
-            attempts: Mutex::default(),
-            recent: Mutex::default(),
             news: Mutex::default(),
             changed: Event::new(),
         }
@@ -497,29 +480,6 @@ impl Access {
         !self.is_plain() && self.known.read().records.get(&records::account(name)).is_some()
     }
 
-    /// Counts one more connection of a user, an account or an address, if that is limited.
-    pub fn enter(&self, user: &str, now: Instant) -> Result<Option<Arc<Usage>>, Refusal> {
-        if self.allowance == Allowance::default() {
-            return Ok(None);
-        }
-        let mut users = self.users.lock();
-        if users.len() >= MAX_USERS {
-            users.retain(|_, usage| !usage.is_idle(now));
-        }
-        let usage = users.entry(fold(user)).or_insert_with(|| Arc::new(Usage::new(self.allowance, now)));
-        usage.enter().map(|()| Some(usage.clone()))
-    }
-
-    /// The login of a connection on which nobody has logged in. It has one only if its use is limited.
-    pub fn stranger(&self, addr: IpAddr, now: Instant) -> Result<Option<Login>, Refusal> {
-        if self.is_behind_proxy && addr.to_canonical().is_loopback() {
-            // All visitors come from there.
-            return Ok(None);
-        }
-        let usage = self.enter(&attempts::network(addr).to_string(), now)?;
-        Ok(usage.map(|usage| Login { number: 0, principal: Principal::Anonymous, usage: Some(usage) }))
-    }
-
     /// Whether an address may connect.
     pub fn may_connect(&self, addr: IpAddr, now_ms: i64) -> Result<(), Refusal> {
         if self.is_plain() {
@@ -574,14 +534,6 @@ impl Known {
                 refused(format!("{whom} is banned{reason}"))
             }
             _ => Ok(()),
-        }
-    }
-}
-
-impl Observer for Access {
-    fn client_closed(&self, _: &Hub, client: &Arc<Client>, _: &ClientInfo, _: &mut Batch) {
-        if let Some(usage) = client.login().and_then(|login| login.usage.clone()) {
-            usage.leave();
         }
     }
 }

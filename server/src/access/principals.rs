@@ -67,7 +67,7 @@ impl Records {
 impl Access {
     /// Creates a login for a principal. It does not check that the principal is valid.
     pub fn login(&self, principal: Principal) -> Login {
-        Login { number: self.last_login.fetch_add(1, Ordering::Relaxed) + 1, principal, usage: None }
+        Login { number: self.last_login.fetch_add(1, Ordering::Relaxed) + 1, principal }
     }
 
     /// Looks up the login for a token's secret. [`Access::standing`] checks whether it has expired.

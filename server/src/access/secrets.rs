@@ -5,9 +5,6 @@ use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::Argon2;
 use hubbub_shared::refusal::{Code, Refusal};
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
-use std::net::IpAddr;
-use std::time::{Duration, Instant};
 
 /// Characters of a token after `tk_`.
 const TOKEN: usize = 29;
@@ -72,37 +69,6 @@ pub fn matches_password(password: &str, hash: Option<&str>) -> bool {
     parsed.is_ok_and(|parsed| Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok())
 }
 
-/// Passwords that were right a moment ago. Programs that speak HTTP send theirs with every request.
-#[derive(Debug, Default)]
-pub struct Recent(HashMap<String, Instant>);
-
-/// How long a right password need not be checked again. A guess.
-const RECENT: Duration = Duration::from_secs(600);
-/// Passwords remembered.
-const MAX_RECENT: usize = 10_000;
-
-impl Recent {
-    /// Under what a password is remembered: for one address, so that others cannot guess at it here, and until it changes.
-    pub fn key(addr: IpAddr, password: &str, hash: &str) -> String {
-        hash_token(&format!("{addr}\n{hash}\n{password}"))
-    }
-
-    /// Whether it was right lately.
-    pub fn has(&self, key: &str, now: Instant) -> bool {
-        self.0.get(key).is_some_and(|since| now - *since < RECENT)
-    }
-
-    /// It was right.
-    pub fn note(&mut self, key: String, now: Instant) {
-        if self.0.len() >= MAX_RECENT {
-            self.0.retain(|_, since| now - *since < RECENT);
-        }
-        if self.0.len() < MAX_RECENT {
-            self.0.insert(key, now);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,16 +80,6 @@ mod tests {
         let hash = hash_token(&one);
         assert!(is_same(&hash, &hash_token(&one)) && !is_same(&hash, &hash_token(&other)));
         assert_eq!(id_of(&hash).len(), 12);
-    }
-
-    #[test]
-    fn a_right_password_is_remembered_for_a_while() {
-        let (mut recent, now) = (Recent::default(), Instant::now());
-        let home = IpAddr::from([192, 0, 2, 1]);
-        recent.note(Recent::key(home, "horse", "hash"), now);
-        let has = |password, hash, after| recent.has(&Recent::key(home, password, hash), now + after);
-        assert!(has("horse", "hash", Duration::from_secs(599)) && !has("horse", "hash", RECENT));
-        assert!(!has("cow", "hash", Duration::ZERO) && !has("horse", "changed", Duration::ZERO));
     }
 
     #[test]

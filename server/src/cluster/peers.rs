@@ -558,7 +558,7 @@ fn known_groups(mut share: Share) -> Share {
 pub fn row(client: &Client) -> ClientRow {
     ClientRow {
         name: client.name().to_string(),
-        ip: client.addr.ip(),
+        ip: client.ip(),
         port: client.addr.port(),
         since_ms: client.connected.unix_ms,
         account: client.account().as_deref().map(str::to_owned),

@@ -104,8 +104,10 @@ options! {
     "allow-origin" "URL" ["none"] (many)
         "Web pages of other servers that may use the hub without a login, such as https://status.example.org; * \
          means all";
+    "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
+        "Reverse proxies whose X-Forwarded-For header gives a client's address: an address, a network such as 10.0.0.0/24, or none";
     "files" "BYTES" ["1GiB"]
-        "The room for files that are sent with messages, in the data folder. The oldest go first; 0 takes none";
+        "The room for files that are sent with messages, in the data folder. A user's oldest go first; 0 takes none";
     "tls" "WORDS" ["none"] (many)
         "self-signed makes a certificate and keeps it in the data folder; required refuses unencrypted clients from \
          other machines. Separate both by a comma";
@@ -147,18 +149,18 @@ options! {
     "stall-timeout" "DURATION" ["10s"]
         "How long a client may read nothing from its queue before it is closed as a slow consumer";
     "idle-timeout" "DURATION" ["60s"]
-        "How long a new client may stay silent before its first command";
+        "How long a new client may stay silent before its first command, or stay connected without any rights";
     "persistent-timeout" "DURATION" ["60s"]
         "How long a client of the persistent protocol may stay silent before it is closed. Must be longer \
          than the interval of its pings";
     "max-subscriptions" "N" ["1000"]
         "The most subscriptions of one client. Further ones are refused";
     "user-connections" "N" ["0"]
-        "The most connections of one user: an account, or an address from which nobody has logged in; 0 is no limit";
+        "The most connections of one user: an account, or an address from which nobody has logged in; 0 is a fair share of max-clients";
     "user-messages" "N" ["0"]
         "The most messages that one user may send in a second. Five seconds' worth may come at once; 0 is no limit";
     "user-bytes" "BYTES" ["0"]
-        "The same for the bytes of these messages";
+        "The same for the bytes of these messages, with their headers and files";
     "max-channels" "N" ["1048576"]
         "The most channels. Beyond that, unused ones are deleted, those without messages for longest first";
     "database" "BOOL" ["true"]

@@ -128,6 +128,7 @@ fn every_option_reports_errors_from_each_source() {
         ("nats", "nowhere"),
         ("base-url", "hub"),
         ("allow-origin", "status"),
+        ("trusted-proxy", "nginx"),
         ("files", "lots"),
         ("tls", "requird"),
         ("tls-cert", "~/cert.pem"),

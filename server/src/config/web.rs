@@ -4,7 +4,8 @@
 use super::values::{self, Parsed};
 use super::Stage;
 use hubbub_shared::names::quote;
-use std::net::IpAddr;
+use ipnet::IpNet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// How browsers and other HTTP clients reach the hub, besides its client port.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -13,6 +14,8 @@ pub struct Web {
     pub base_url: Option<String>,
     /// Pages of these origins may use the hub; `*` means all.
     pub allow_origin: Vec<String>,
+    /// The peers whose `X-Forwarded-For` header is trusted.
+    pub trusted_proxies: Vec<IpNet>,
     /// The bytes that files of messages may have together; 0 if there are none.
     pub files: usize,
 }
@@ -41,8 +44,12 @@ impl Stage {
             list(text).map(|one| if one == "*" { Ok(one.to_owned()) } else { origin(one) }).collect()
         };
         let allow_origin = self.take("allow-origin", Vec::new(), origins, |all: &Vec<String>| show(all));
+        let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].map(IpNet::from);
+        let networks = |text: &str| list(text).map(network).collect();
+        let trusted_proxies =
+            self.take("trusted-proxy", loopback.to_vec(), networks, |all: &Vec<IpNet>| show(all));
         let files = self.take("files", 1 << 30, values::bytes(0..=1 << 50), values::show_bytes);
-        Web { base_url, allow_origin, files }
+        Web { base_url, allow_origin, trusted_proxies, files }
     }
 }
 
@@ -55,6 +62,11 @@ pub(super) fn show(list: &[impl ToString]) -> String {
 
 pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|one| !one.is_empty() && *one != "none")
+}
+
+fn network(text: &str) -> Parsed<IpNet> {
+    let parsed = text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse());
+    parsed.map_err(|_| format!("{}: an IP address, or a network such as 10.0.0.0/24", quote(text)))
 }
 
 /// An address without a path. Clients of ntfy take no other.

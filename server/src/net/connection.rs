@@ -4,9 +4,11 @@
 
 use super::listener::Port;
 use super::writer::{Turn, Writer};
+use crate::logging::audit;
 use crate::rt;
 use crate::supervisor;
 use hubbub_hub::buffers::{Received, MAX_PINNED};
+use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Batch, Client, Farewell, Hub, Now, Stream};
 use hubbub_shared::refusal::{Code, Refusal};
 use std::cell::RefCell;
@@ -23,6 +25,8 @@ const READ: usize = 64 << 10;
 /// Up to this many unread bytes are copied in front of the next read. A longer unit is collected in a buffer of its
 /// own.
 const HEAD: usize = 4 << 10;
+/// An input buffer of up to this many bytes, one read, is not charged to a quota.
+const UNCHARGED_INPUT: usize = HEAD + READ;
 /// Bytes per read of a long unit.
 const LARGE_READ: usize = 256 << 10;
 /// From this length on, the connection's next read uses a buffer of its own. Shorter texts could not be kept by
@@ -312,12 +316,16 @@ impl Connection {
             _ => self.writer.batch(),
         };
         batch.watch_clock();
+        let buffered = self.unread.capacity();
         let (mut read_bytes, mut progress) = (0, Progress::Going);
         let turn = self.with_batch(batch, |this, batch| {
             match ready {
                 Ready::ToRead => progress = this.read(batch, &mut read_bytes),
                 Ready::ToGoOn => progress = this.go_on(batch),
                 Ready::OutOfTime => this.protocol.on_deadline(batch),
+            }
+            if buffered != this.unread.capacity() && buffered.max(this.unread.capacity()) > UNCHARGED_INPUT {
+                this.charge_input(batch);
             }
             let is_deferred = std::mem::take(&mut this.is_deferred);
             this.paused = batch.is_long() || is_deferred || this.protocol.is_blocked();
@@ -341,6 +349,21 @@ impl Connection {
     /// Runs `work` in a new batch, and waits until its output is written.
     async fn write_with(&mut self, work: impl FnOnce(&mut Self, &mut Batch)) {
         self.with_batch(Batch::new(Now::read()), work).written(&self.writer).await;
+    }
+
+    /// Charges the input buffer to the client's memory quota, and closes the connection if that is used up.
+    fn charge_input(&mut self, batch: &mut Batch) {
+        self.client.admission.lock().input = Lease::default();
+        if self.unread.capacity() <= UNCHARGED_INPUT {
+            return;
+        }
+        match self.client.lease_memory(self.unread.capacity()) {
+            Ok(lease) => self.client.admission.lock().input = lease,
+            Err(refusal) => {
+                self.unread = Vec::new();
+                self.hub().close(&self.client, Farewell::Sent(refusal), batch);
+            }
+        }
     }
 
     /// Runs commands that were read before, but had to wait for other clients' turns.
@@ -389,6 +412,11 @@ impl Connection {
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Progress::Going,
             Err(e) if e.kind() == ErrorKind::TimedOut => Progress::Ended("connection timed out"),
             Err(e) if e.kind() == ErrorKind::InvalidData => Progress::Ended("TLS failed"),
+            Err(e) if e.kind() == ErrorKind::ConnectionRefused => {
+                let refusal = Refusal::new(Code::NotAllowed, "the client certificate is not valid");
+                audit::login_failed(&self.client, "certificate", None, &refusal);
+                Progress::Ended("TLS failed")
+            }
             Err(e) if e.kind() == ErrorKind::PermissionDenied => Progress::Ended("not encrypted"),
             Err(_) => Progress::Ended("connection reset"),
             Ok(_) => Progress::Going,
@@ -536,6 +564,6 @@ mod tests {
             size_of::<F>()
         }
         let (task, client) = (future_size(Connection::serve), size_of::<Client>());
-        assert!(task <= 240 && client <= 352, "the task has {task} bytes, the client {client}");
+        assert!(task <= 240 && client <= 440, "the task has {task} bytes, the client {client}");
     }
 }

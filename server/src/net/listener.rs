@@ -6,7 +6,7 @@ use super::stream::Tcp;
 use super::tls::Tls;
 use super::writer::Writer;
 use crate::rt::{self, Acceptor, Socket};
-use hubbub_hub::{memory, Batch, Client, Format, Hub, LogLimit};
+use hubbub_hub::{memory, Batch, Client, Farewell, Format, Hub, LogLimit, Now};
 use hubbub_shared::encoding::Out;
 use hubbub_shared::refusal::{Code, Refusal};
 use socket2::{Domain, TcpKeepalive, Type};
@@ -98,7 +98,10 @@ impl Listener {
                 rt::yield_now().await;
             }
             match self.acceptor.accept().await {
-                Ok((socket, addr)) => self.admit(socket, addr, &port, &writer),
+                Ok((socket, addr)) => {
+                    evict_if_full(&writer).await;
+                    self.admit(socket, addr, &port, &writer);
+                }
                 Err(e) => self.refused_by_kernel(&e, &port, &writer.hub).await,
             }
         }
@@ -162,6 +165,24 @@ impl Listener {
         if self.reserve.is_none() {
             self.reserve = spare();
         }
+    }
+}
+
+/// Closes provisional connections until a slot is free or none is left.
+async fn evict_if_full(writer: &Writer) {
+    while writer.sockets.open() >= writer.hub.limits.max_clients as u64 {
+        let Some(victim) = writer.hub.provisional.pop_victim() else { return };
+        let (closed, mut batch) = (writer.sockets.closed.listen(), Batch::new(Now::read()));
+        let refusal = Refusal::new(Code::TooMany, "this server is full; log in right after connecting");
+        writer.hub.close(&victim, Farewell::Sent(refusal), &mut batch);
+        writer.finish(batch).await;
+
+        // A lingering socket would keep its slot.
+        if let Some(stream) = victim.stream() {
+            stream.shutdown(Shutdown::Both);
+        }
+        drop(victim);
+        rt::before(Instant::now() + PAUSE, closed).await;
     }
 }
 

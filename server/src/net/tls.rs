@@ -254,7 +254,10 @@ impl Session {
             self.tls.read_tls(&mut sealed).map_err(|error| error.kind())?;
             let state = self.tls.process_new_packets().map_err(|error| {
                 log::debug!("a TLS connection failed: {error}");
-                ErrorKind::InvalidData
+                match error {
+                    rustls::Error::InvalidCertificate(_) => ErrorKind::ConnectionRefused,
+                    _ => ErrorKind::InvalidData,
+                }
             })?;
             let mut reader = self.tls.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {

@@ -7,8 +7,9 @@ use super::slow::Slow;
 use crate::access::records::{self, Account, Entry, Record, Role, Token, EVERYONE};
 use crate::access::rules::sort;
 use crate::access::{hash_password, new_token};
+use crate::logging::audit;
 use crate::store::Job;
-use hubbub_hub::{Batch, Client, Farewell, Hub, Login, Principal, Stamp, UNNAMED};
+use hubbub_hub::{Batch, Client, Farewell, Hub, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
 use hubbub_shared::command::Command;
 use hubbub_shared::encoding::Out;
@@ -62,11 +63,19 @@ pub(super) fn decide(
         (key.starts_with("account/") || key.starts_with("token/"))
             && server.access.records().get(key).is_some()
     });
-    let mut records = server.access.apply(changes, now_ms);
+    let apply = |changes: Vec<(String, Option<Entry>)>| {
+        for (key, new) in &changes {
+            let change = describe_change(server.access.records().get(key), new.as_ref());
+            if let Some(change) = change {
+                audit::access_changed(&client, key, &change);
+            }
+        }
+        server.access.apply(changes, now_ms)
+    };
+    let mut records = apply(changes);
     if may_revoke {
         let orphans = server.access.records().orphaned_tokens();
-        records
-            .extend(server.access.apply(orphans.iter().flat_map(|id| token_deletion(id)).collect(), now_ms));
+        records.extend(apply(orphans.iter().flat_map(|id| token_deletion(id)).collect()));
     }
     client.pending_commands.fetch_add(1, Ordering::AcqRel);
     let reply = Some((client, id.map(Into::into), reply));
@@ -76,6 +85,30 @@ pub(super) fn decide(
 
 fn token_deletion(id: &str) -> [(String, Option<Entry>); 2] {
     [(records::token(id), None), (records::used(id), None)]
+}
+
+/// Describes a change for the audit trail, without secrets. `None` if it does not affect access.
+fn describe_change(old: Option<&Entry>, new: Option<&Entry>) -> Option<String> {
+    let until =
+        |at_ms: &Option<i64>| at_ms.map(|at_ms| format!(" until {}", Stamp::of(at_ms))).unwrap_or_default();
+    Some(match (old, new) {
+        (
+            Some(Entry::Account(Account { password: old, .. })),
+            Some(Entry::Account(Account { role, password, .. })),
+        ) => {
+            format!("changed, role {role:?}{}", if old == password { "" } else { ", new password" })
+        }
+        (_, Some(Entry::Account(Account { role, .. }))) => format!("created, role {role:?}"),
+        (_, Some(Entry::Token(Token { account, logged_out: true, .. }))) => format!("{account} logged out"),
+        (_, Some(Entry::Token(Token { account, expires_ms, .. }))) => {
+            format!("created for {account}{}", until(expires_ms))
+        }
+        (_, Some(Entry::Rule(access))) => format!("set to {access}"),
+        (_, Some(Entry::Ban { until_ms, .. })) => format!("banned{}", until(until_ms)),
+        (Some(Entry::Token(Token { account, .. })), None) => format!("revoked for {account}"),
+        (Some(Entry::Account(_) | Entry::Rule(_) | Entry::Ban { .. }), None) => "deleted".to_owned(),
+        _ => return None,
+    })
 }
 
 /// Records on their way to the disk.
@@ -261,7 +294,7 @@ fn with_password(
 ) -> Result<Outcome> {
     check_password(password)?;
     let (client, password) = (call.caller.client()?, password.to_owned());
-    let slow = Slow::start(call.server, client, move || hash_password(&password))?;
+    let slow = Slow::start(&call.server.services.pool, client, move || hash_password(&password))?;
     in_parts(call, move |asker| {
         let hash = match slow.take()? {
             Ok(hash) => hash,
@@ -286,7 +319,7 @@ fn keep_own_session(asker: &Asker<'_>, changes: &mut Vec<(String, Option<Entry>)
         Some(Entry::Account(account)) if Some(&account.id()) == own => Some(account.password_principal()),
         _ => None,
     });
-    let (Some(renewed), Some(client), Some(login)) = (renewed, &caller.client, &caller.login) else { return };
+    let (Some(renewed), Some(client)) = (renewed, &caller.client) else { return };
 
     for (id, token) in server.access.records().tokens() {
         if token.issuer().account() == own && token.principal(id).account() != own {
@@ -294,7 +327,7 @@ fn keep_own_session(asker: &Asker<'_>, changes: &mut Vec<(String, Option<Entry>)
             changes.push((records::token(id), Some(Entry::Token(token))));
         }
     }
-    client.set_login(Arc::new(Login { usage: login.usage.clone(), ..server.access.login(renewed) }));
+    client.set_login(Arc::new(server.access.login(renewed)));
 }
 
 /// The caller's own account.
@@ -523,6 +556,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         return Err(Refusal::new(Code::NoSuchClient, message));
     }
     let reason = if reason.is_empty() { "an admin closed your connection".to_owned() } else { reason };
+    audit::access_changed(call.caller.client()?, &format!("client/{name}"), "kicked");
     for client in &found {
         server.hub.close(client, Farewell::Sent(Refusal::new(Code::NotAllowed, reason.clone())), batch);
     }

@@ -217,7 +217,6 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let to = call.command.required("to")?;
     let payload = payload(call.command, "data").ok_or_else(|| call.command.missing("data"))?;
     check_size(payload.raw(), None, &call.server.hub.limits)?;
-    call.caller.spend(1, || payload.raw().len(), call.batch.now)?;
     let is_away = |found: &Result<Found>| match found {
         Err(refusal) => refusal.code == Code::NoSuchClient,
         // Neither a phone's stream nor a script shows them.

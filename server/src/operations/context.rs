@@ -1,6 +1,7 @@
 //! What every operation works with: the parts of the server, the caller, and collecting a reply from several
 //! servers.
 
+use super::passwords::Passwords;
 use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
@@ -8,6 +9,7 @@ use crate::cluster::ServerManager;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
+use hubbub_hub::quota::{Quotas, RateLimiter};
 use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::Command;
@@ -34,6 +36,10 @@ pub struct Server {
     pub cluster: Arc<ServerManager>,
     /// Who may do what.
     pub access: Arc<Access>,
+    /// The resources that each tenant holds.
+    pub quotas: Arc<Quotas>,
+    /// The password verifier and login throttle.
+    pub passwords: Passwords,
     /// The disk, unless the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     /// The text that greets new clients. Operators set it.
@@ -59,6 +65,8 @@ impl Server {
         let (max_line, max_frame) = (max_line.min(MAX_LOGIN), max_frame.min(MAX_LOGIN));
         Server {
             strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
+            quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
+            passwords: Passwords::default(),
             hub,
             services,
             access: cluster.access.clone(),
@@ -127,12 +135,19 @@ pub struct Caller {
     pub login: Option<Arc<Login>>,
     /// The connection, if any.
     pub client: Option<Arc<Client>>,
+    /// The rate limiter that its messages are charged to, if any.
+    pub rate: Option<Arc<RateLimiter>>,
 }
 
 impl Caller {
     /// A client that has just connected.
     pub fn new(client: Arc<Client>) -> Caller {
-        Caller { name: client.name(), login: client.login(), client: Some(client) }
+        Caller {
+            name: client.name(),
+            login: client.login(),
+            rate: client.rate_limiter(),
+            client: Some(client),
+        }
     }
 
     /// Creates the caller for deferred work, such as a schedule or an MQTT will, at the time it runs.
@@ -147,7 +162,7 @@ impl Caller {
             Ok(_) => name,
             Err(refusal) => default_name(&login.principal).ok_or(refusal)?,
         };
-        Ok(Caller { name, login: Some(login), client: None })
+        Ok(Caller { name, login: Some(login), client: None, rate: None })
     }
 
     /// Returns the identity that the caller acts under.
@@ -164,14 +179,15 @@ impl Caller {
     pub fn refresh(&mut self) {
         if let Some(client) = &self.client {
             (self.name, self.login) = (client.name(), client.login());
+            self.rate = client.rate_limiter();
         }
     }
 
     /// Counts messages that it is about to send, if its use is limited.
     #[inline]
     pub fn spend(&self, messages: usize, bytes: impl FnOnce() -> usize, now: Now) -> Result<()> {
-        match self.login.as_ref().and_then(|login| login.usage.as_ref()) {
-            Some(usage) => usage.take(messages as u64, bytes() as u64, now.instant),
+        match &self.rate {
+            Some(rate) => rate.take(messages as u64, bytes() as u64, now.instant),
             None => Ok(()),
         }
     }

@@ -9,17 +9,6 @@ use hubbub_shared::names::ClientName;
 use std::sync::Arc;
 
 impl Server {
-    /// Closes a client that has just connected, if its address is banned or has too many connections.
-    pub fn admit(&self, client: &Arc<Client>, batch: &mut Batch) {
-        client.allow_direct(self.access.may_something(None, None));
-        let addr = client.addr.ip();
-        let admitted = self.access.may_connect(addr, batch.now.unix_ms);
-        match admitted.and_then(|()| self.access.stranger(addr, batch.now.instant)) {
-            Ok(login) => login.into_iter().for_each(|login| client.set_login(Arc::new(login))),
-            Err(refusal) => self.hub.close(client, Farewell::Sent(refusal), batch),
-        }
-    }
-
     /// Ends the subscriptions that are closed to a client now.
     pub fn enforce_subscriptions(&self, client: &Arc<Client>, batch: &mut Batch) {
         for subscription in client.subscriptions() {
@@ -42,6 +31,7 @@ impl Server {
         if let Err(refusal) = standing {
             return hub.close(client, Farewell::Sent(refusal), batch);
         }
+        self.reassign(client, batch.now.instant);
         self.reauthorize(client, batch);
     }
 

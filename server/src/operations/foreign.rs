@@ -108,6 +108,7 @@ impl Server {
             return Ok(());
         }
         self.access.check_any_right(None)?;
+        self.require_admitted(caller.client.as_ref())?;
         if let Some(Ok(name)) = (!name.is_empty()).then(|| ClientName::parse(name)) {
             let _ = self.rename(caller, name, batch);
         }

@@ -1,52 +1,29 @@
 //! Logging in: with a password, which is checked by the worker pool, with a token, or with a certificate.
 
 use super::context::{default_name, in_parts, Call, Caller, Outcome, Result, Server};
-use super::slow::Slow;
-use crate::access::{matches_password, network, Access, Recent};
+use super::passwords::Verification;
+use crate::logging::audit;
 use hubbub_hub::{new_name, Batch, Client, Credential, Login, Principal, Stream, UNNAMED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, HelloReply, Reply};
-use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// A password that is being checked.
 pub struct Check {
-    is_right: Slow<bool>,
-    /// Under what it is remembered if it is right.
-    key: Option<String>,
-    principal: Principal,
-    access: Arc<Access>,
-    addr: IpAddr,
-    is_over: AtomicBool,
+    verification: Verification,
+    /// The login as of reading the password hash; `None` if there is no such account.
+    login: Option<Login>,
 }
 
 impl Check {
     /// Whether it was right, when that is known. The client is logged in then.
     pub fn poll(&mut self, server: &Server, client: &Arc<Client>, batch: &mut Batch) -> Option<Result<()>> {
-        let is_right = self.is_right.take()?;
-        self.end(is_right);
-        if !is_right {
-            return Some(Err(Refusal::new(Code::NotAllowed, "wrong name or password")));
-        }
-        self.key.take().into_iter().for_each(|key| server.access.recent.lock().note(key, Instant::now()));
-        let login = server.access.login(self.principal.clone());
-        Some(server.accept(client, login, batch))
-    }
-
-    fn end(&self, is_right: bool) {
-        if !self.is_over.swap(true, Ordering::Relaxed) {
-            self.access.attempts.lock().end(self.addr, is_right, Instant::now());
-        }
-    }
-}
-
-impl Drop for Check {
-    /// Whoever leaves before the answer has guessed too.
-    fn drop(&mut self) {
-        self.end(false);
+        let verified = self.verification.take()?;
+        Some(verified.and_then(|()| {
+            let login = self.login.take().expect("only the password of an account can be correct");
+            server.accept_audited(client, login, "password", batch)
+        }))
     }
 }
 
@@ -59,43 +36,36 @@ impl Server {
         secret: &str,
         batch: &mut Batch,
     ) -> Result<Option<Check>> {
-        let (addr, now) = (client.ip(), Instant::now());
         if let Some(name) = name {
-            let known = self.access.password(name);
-            let key = known.as_ref().map(|(hash, _)| Recent::key(network(addr), secret, hash));
-            if let (Some((_, principal)), Some(true)) =
-                (&known, key.as_ref().map(|key| self.access.recent.lock().has(key, now)))
-            {
-                return self.accept(client, self.access.login(principal.clone()), batch).map(|()| None);
+            let (hash, principal) = self.access.password(name).unzip();
+            let login = principal.map(|principal| self.access.login(principal));
+            if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
+                return Ok(Some(Check { verification, login }));
             }
-            self.access.attempts.lock().begin(addr, now)?;
-            let principal = known.as_ref().map(|(_, principal)| principal.clone()).unwrap_or_default();
-            let (secret, hash) = (secret.to_owned(), known.map(|(hash, _)| hash));
-            let slow = Slow::start(self, client, move || matches_password(&secret, hash.as_deref()));
-            return match slow {
-                Ok(is_right) => {
-                    let access = self.access.clone();
-                    Ok(Some(Check {
-                        is_right,
-                        key,
-                        principal,
-                        access,
-                        addr,
-                        is_over: AtomicBool::new(false),
-                    }))
-                }
-                Err(refusal) => {
-                    self.access.attempts.lock().end(addr, true, now);
-                    Err(refusal)
-                }
-            };
+            let login = login.expect("only the password of an account is cached");
+            return self.accept_audited(client, login, "password", batch).map(|()| None);
         }
         // Nobody can guess a token, so wrong ones cost only the connection.
         if let Some(login) = self.access.token(secret) {
-            return self.accept(client, login, batch).map(|()| None);
+            return self.accept_audited(client, login, "token", batch).map(|()| None);
         }
         let message = "that token is not known here, or it was revoked; an admin's is in operator.token in the data folder";
-        Err(Refusal::new(Code::NotAllowed, message))
+        let refusal = Refusal::new(Code::NotAllowed, message);
+        audit::login_failed(client, "token", None, &refusal);
+        Err(refusal)
+    }
+
+    /// Accepts a login whose credential is verified, and logs it if it is refused nevertheless.
+    fn accept_audited(
+        &self,
+        client: &Arc<Client>,
+        login: Login,
+        method: &'static str,
+        batch: &mut Batch,
+    ) -> Result<()> {
+        let account = login.account().map(str::to_owned);
+        self.accept(client, login, batch)
+            .inspect_err(|refusal| audit::login_failed(client, method, account.as_deref(), refusal))
     }
 
     /// Gives a client the name that it wants, and replies to its `hello`.
@@ -105,6 +75,7 @@ impl Server {
         name: Option<ClientName>,
         batch: &mut Batch,
     ) -> Result<Reply> {
+        self.require_admitted(Some(client))?;
         let mut caller = Caller::new(client.clone());
         // A client without rights keeps its generated name, and can still log in.
         if let Some(name) = name.filter(|_| self.access.may_something(caller.login.as_deref(), None)) {
@@ -127,18 +98,19 @@ impl Server {
     /// Logs a client in whose TLS certificate names an account. Returns whether it did.
     pub fn recognise(&self, client: &Arc<Client>, batch: &mut Batch) -> bool {
         let Some(name) = client.stream().and_then(Stream::peer_name) else { return false };
-        let Some(account) = self.access.records().account_id(&name) else { return false };
+        let Some(account) = self.access.records().account_id(&name) else {
+            let refusal = Refusal::new(Code::NotAllowed, "the certificate names no account");
+            audit::login_failed(client, "certificate", Some(&name), &refusal);
+            return false;
+        };
         let login = self.access.login(Principal::Account(account, Credential::External));
-        self.accept(client, login, batch).is_ok()
+        self.accept_audited(client, login, "certificate", batch).is_ok()
     }
 
     /// Forgets who has logged in on a connection: the next request on it may be somebody else's.
     pub fn log_out(&self, client: &Arc<Client>, batch: &mut Batch) {
-        let stranger = self.access.stranger(client.ip(), batch.now.instant).ok().flatten();
-        let nobody = Login { number: 0, principal: Principal::Anonymous, usage: None };
-        let before = client.login().and_then(|before| before.usage.clone());
-        client.set_login(Arc::new(stranger.unwrap_or(nobody)));
-        before.iter().for_each(|usage| usage.leave());
+        client.set_login(Arc::new(Login { number: 0, principal: Principal::Anonymous }));
+        self.reassign(client, batch.now.instant);
         self.clear_identity(client, new_name(), batch);
         self.reauthorize(client, batch);
     }
@@ -158,13 +130,8 @@ impl Server {
             self.access.take(vec![used]);
         }
         let (previous, principal) = (client.principal(), login.principal.clone());
-        let usage = match login.account() {
-            Some(account) => self.access.enter(account, batch.now.instant)?,
-            None => None,
-        };
-        let before = client.login().and_then(|before| before.usage.clone());
-        client.set_login(Arc::new(Login { usage, ..login }));
-        before.iter().for_each(|usage| usage.leave());
+        self.assign(client, Some(&login), batch.now.instant)?;
+        client.set_login(Arc::new(login));
         self.hub.client_is(client, batch);
 
         if previous != Principal::Anonymous && previous.account() != principal.account() {

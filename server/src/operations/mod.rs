@@ -2,6 +2,7 @@
 //! comes through here.
 
 mod access;
+mod admission;
 mod channels;
 mod clients;
 mod context;
@@ -16,6 +17,7 @@ mod logins;
 mod offline;
 mod ongoing;
 mod ownership;
+mod passwords;
 mod publish;
 mod replay;
 mod schedules;
@@ -48,6 +50,7 @@ use hubbub_shared::Op;
 pub fn run(call: Call<'_>) -> Result<Outcome> {
     let verb = call.command.verb;
     check_rights(&call)?;
+    check_quotas(&call)?;
     let operation: fn(Call<'_>) -> Result<Outcome> = match verb.op {
         Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
             return Err(Refusal::new(Code::Internal, format!("{} is not run from here", verb.name)));
@@ -126,6 +129,27 @@ fn check_rights(call: &Call<'_>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Applies the connection quota, and the rate limits if the command stores content or sends it to other clients.
+/// Publishes and requests are counted further down, where all protocols meet.
+fn check_quotas(call: &Call<'_>) -> Result<()> {
+    let Call { server, caller, command, batch } = call;
+    let has_content = match command.verb.op {
+        Op::Login => return Ok(()),
+        Op::Schedule | Op::Respond | Op::Msg | Op::Create => true,
+        Op::Topic => command.value("topic").is_some(),
+        Op::Welcome => command.value("text").is_some(),
+        Op::Name => command.value("name").is_some(),
+        _ => false,
+    };
+    server.require_admitted(caller.client.as_ref())?;
+    if !has_content {
+        return Ok(());
+    }
+    let bytes =
+        || command.values.iter().flatten().map(|(Value::Text(raw) | Value::Json(raw))| raw.len()).sum();
+    caller.spend(1, bytes, batch.now)
 }
 
 /// An argument that may be any value.

@@ -73,6 +73,7 @@ impl Server {
             channel_str(name)?;
             return Err(refusal);
         }
+        self.require_admitted(caller.client.as_ref())?;
         Ok(Grant { channel: self.hub.channels.open_for(name, 0, now)?, stamp })
     }
 
@@ -188,7 +189,12 @@ impl Server {
         }
         let Messages { items, echo, received } = messages;
         items.iter().try_for_each(|item| check_size(item.payload.raw(), item.headers, &self.hub.limits))?;
-        let bytes = || items.iter().map(|item| item.payload.raw().len()).sum();
+        let size = |item: &Item<'_>| {
+            item.payload.raw().len()
+                + item.headers.map_or(0, str::len)
+                + item.reply.as_deref().map_or(0, str::len)
+        };
+        let bytes = || items.iter().map(size).sum();
         caller.spend(items.len(), bytes, batch.now)?;
         let client = caller.client.as_ref();
         let publisher = Publisher {

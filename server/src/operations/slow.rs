@@ -1,11 +1,10 @@
 //! Slow work for one client, done by the worker pool while the client's next commands wait. Passwords are hashed this way.
 
-use super::context::{Result, Server};
-use crate::services::pool::{Ticket, Turn};
+use crate::services::pool::{Pool, Ticket, Turn};
 use crate::supervisor;
 use hubbub_hub::Client;
+use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
-use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
@@ -16,38 +15,44 @@ pub struct Slow<T> {
 }
 
 impl<T: Send + 'static> Slow<T> {
-    /// Has something done. The clients of one address take turns with all others.
+    /// Runs `work` on `pool`, which serves tenants round-robin. Fails with `too-many` if its queue is full.
     pub fn start(
-        server: &Server,
+        pool: &Pool,
         client: &Arc<Client>,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<Slow<T>> {
+    ) -> Result<Slow<T>, Refusal> {
         /// Far from the numbers of requests.
         static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
-        let caller = foldhash::fast::FixedState::default().hash_one(client.ip());
-        let turn = Turn { caller: caller | 1 << 63, is_long: true };
+        let turn = Turn { caller: client.tenant().id, is_long: false };
         let result = Arc::<Mutex<Option<T>>>::default();
-        let (done, waiting) = (result.clone(), client.clone());
-        let id = NEXT.fetch_add(1, Ordering::Relaxed);
         client.pending_commands.fetch_add(1, Ordering::AcqRel);
-        let submitted = server.services.pool.submit(turn, id, move |_| {
+        let (done, pending) = (result.clone(), PendingCommand(client.clone()));
+        let ticket = pool.submit(turn, NEXT.fetch_add(1, Ordering::Relaxed), move |cancelled| {
+            // The result is delivered here, so the pool must not queue an outcome.
+            cancelled.set();
             match supervisor::isolate(work) {
                 Some(value) => *done.lock() = Some(value),
                 // No result will come, so end the connection that waits for it.
-                None => waiting.outbox.fail(),
+                None => pending.0.outbox.fail(),
             }
-            waiting.pending_commands.fetch_sub(1, Ordering::AcqRel);
-            waiting.task.wake();
+            drop(pending);
             Ok(String::new())
-        });
-        if submitted.is_err() {
-            client.pending_commands.fetch_sub(1, Ordering::AcqRel);
-        }
-        Ok(Slow { result, _ticket: submitted? })
+        })?;
+        Ok(Slow { result, _ticket: ticket })
     }
 
     /// The result, once it is there.
     pub fn take(&self) -> Option<T> {
         self.result.lock().take()
+    }
+}
+
+/// Unblocks a client when its work ends or is cancelled.
+struct PendingCommand(Arc<Client>);
+
+impl Drop for PendingCommand {
+    fn drop(&mut self) {
+        self.0.pending_commands.fetch_sub(1, Ordering::AcqRel);
+        self.0.task.wake();
     }
 }

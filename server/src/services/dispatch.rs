@@ -59,6 +59,7 @@ impl Dispatch {
         let Some(service) = self.services.get_mut(name) else { return };
         service.providers.retain(|p| p.key != key);
         service.aliases.remove(&key);
+        service.leases.remove(&key);
         if let Some(builtin) = builtin(name).filter(|_| service.providers.is_empty()) {
             service.about = builtin.about.to_owned();
         }

@@ -132,6 +132,7 @@ impl Services {
             return Err(Refusal::new(Code::TooLarge, message));
         }
         let name: Arc<str> = name.into();
+        let lease = client.lease_memory(SERVICE_BYTES)?;
         let mut dispatch = self.dispatch.lock();
         // If the client leaves right after this check, its removal waits for this lock, and finds the new service.
         if client.is_gone() {
@@ -154,6 +155,7 @@ impl Services {
         }
         if !service.providers.iter().any(|p| p.key == client.key) {
             service.providers.push(client.clone());
+            service.leases.insert(client.key, lease);
         }
         service.aliases.extend(alias.map(|alias| (client.key, alias.into())));
         dispatch.note(&name);
@@ -256,6 +258,7 @@ impl Services {
             let message = "too many of your requests are pending; wait for some of the replies";
             return Err(Refusal::new(Code::TooMany, message));
         }
+        let (lease, tenant) = (caller.lease_memory(weight as usize)?, caller.tenant());
         let from = caller.name();
         let mut dispatch = self.dispatch.lock();
         if !caller.outbox.is_open() {
@@ -279,7 +282,8 @@ impl Services {
                 payload: payload.raw().into(),
                 is_json: matches!(payload, Payload::Json(_)),
                 weight,
-                turn: turn.unwrap_or(caller.key),
+                _lease: lease,
+                turn: if tenant.is_limited() { tenant.id } else { turn.unwrap_or(caller.key) },
                 tried: Vec::new(),
                 once: request.once.map(Box::from),
                 ticket: None,

@@ -4,6 +4,7 @@
 
 use super::pool::Ticket;
 use super::RemoteServer;
+use hubbub_hub::quota::Lease;
 use hubbub_hub::{Batch, Client, Hub};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::MAX_REQUESTS_LEFT;
@@ -65,6 +66,8 @@ pub struct Request {
     pub is_json: bool,
     /// How much it counts towards the caller's limit.
     pub weight: u64,
+    /// The charge of `weight` to the quota of the caller's tenant.
+    pub _lease: Lease,
     /// Whose turn it counts for in the pool.
     pub turn: u64,
     /// The keys of all providers that have had it, the current one last.

@@ -339,6 +339,7 @@ impl Services {
                 payload: payload.raw().into(),
                 is_json: matches!(payload, Payload::Json(_)),
                 weight: 0,
+                _lease: Default::default(),
                 turn: server.key(),
                 tried: Vec::new(),
                 once: None,

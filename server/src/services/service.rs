@@ -3,6 +3,7 @@
 
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
+use hubbub_hub::quota::Lease;
 use hubbub_hub::Client;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ pub(super) struct Service {
     pub providers: Vec<Arc<Client>>,
     /// What some of them call it, by their keys.
     pub aliases: BTreeMap<u64, Arc<str>>,
+    /// The quota charge of each provider, by its key.
+    pub leases: BTreeMap<u64, Lease>,
     /// Servers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
     turn: usize,
@@ -50,6 +53,7 @@ impl Service {
             about: about.to_owned(),
             providers: Vec::new(),
             aliases: BTreeMap::new(),
+            leases: BTreeMap::new(),
             servers: Vec::new(),
             turn: 0,
             requests: 0,

@@ -7,10 +7,12 @@ use crate::access::unguessable;
 use crate::files::{create_private_dir, write_whole};
 use crate::net::connection::{Input, Protocol};
 use crate::operations::{Server, Slow};
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Client, Farewell};
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -23,6 +25,8 @@ pub const MAX_FILE: usize = 16 << 20;
 const KEPT: Duration = Duration::from_secs(7 * 86_400);
 /// The bytes of a file that are read at a time.
 const PIECE: usize = 256 << 10;
+/// The bytes that a file counts at least: one disk block.
+const MIN_SIZE: usize = 4 << 10;
 
 /// The files of one server.
 pub struct Files {
@@ -47,17 +51,27 @@ impl Files {
         }
     }
 
-    /// Keeps a file, and removes old ones that have no room any more. `url` is the address of the hub. Blocks.
-    pub fn keep(&self, name: &str, bytes: &[u8], url: &str) -> io::Result<Attachment> {
+    /// Stores a file for `owner`, evicting its oldest ones if necessary. `url` is the address of the hub. Blocks.
+    ///
+    /// Fails with status 413 if the file exceeds the owner's quota, and with 507 if the disk fails.
+    pub fn keep(&self, name: &str, bytes: &[u8], url: &str, owner: Tenant) -> Result<Attachment, Problem> {
         let _guard = self.adding.lock();
-        create_private_dir(&self.folder)?;
-        self.make_room(bytes.len() as u64)?;
+        if !self.make_room(bytes.len(), owner).map_err(|error| problem(&error))? {
+            return Err(Problem::new(41301, "this file exceeds your storage quota; send a smaller one"));
+        }
+        self.write(name, bytes, url, owner).map_err(|error| problem(&error))
+    }
+
+    fn write(&self, name: &str, bytes: &[u8], url: &str, owner: Tenant) -> io::Result<Attachment> {
         let (media_type, extension) = match infer::get(bytes) {
             Some(kind) => (kind.mime_type(), kind.extension()),
             None if std::str::from_utf8(bytes).is_ok() => ("text/plain", "txt"),
             None => ("application/octet-stream", "bin"),
         };
         let id = unguessable().map_err(io::Error::other)?;
+        if owner.is_limited() {
+            write_whole(&self.folder.join(format!("{id}.{extension}@{owner}")), &[], 0o600)?;
+        }
         write_whole(&self.folder.join(format!("{id}.{extension}")), bytes, 0o600)?;
         let ends = SystemTime::now() + KEPT;
         Ok(Attachment {
@@ -69,26 +83,60 @@ impl Files {
         })
     }
 
-    /// Removes files that are too old, and the oldest others until there is room for so many bytes.
-    fn make_room(&self, bytes: u64) -> io::Result<()> {
-        let mut files = Vec::new();
+    /// Evicts the oldest files of `owner` until `bytes` more fit its quota. Only unlimited tenants go on to evict
+    /// those of others. Returns false, and evicts nothing, if that would not be enough.
+    fn make_room(&self, bytes: usize, owner: Tenant) -> io::Result<bool> {
+        let budget = usize::try_from(self.budget).unwrap_or(usize::MAX);
+        let size = bytes.max(MIN_SIZE.min(budget));
+        let is_own = |file: &Stored| file.owner == Some(owner).filter(|owner| owner.is_limited());
+        let mut files = self.scan()?;
+        let mut used: usize = files.iter().map(|file| file.size).sum();
+        files.retain(|file| is_own(file) || !owner.is_limited());
+        files.sort_by_key(|file| (!is_own(file), file.modified));
+
+        let (mut held, mut victims) = (files.iter().map(|file| file.size).sum::<usize>(), 0);
+        while used + size > budget || !owner.may_hold(held + size, used, budget) {
+            let Some(file) = files.get(victims) else { return Ok(false) };
+            (used, held, victims) = (used - file.size, held - file.size, victims + 1);
+        }
+        for Stored { name, owner, .. } in &files[..victims] {
+            std::fs::remove_file(self.folder.join(name))?;
+            if let Some(owner) = owner {
+                std::fs::remove_file(self.folder.join(format!("{name}@{owner}")))?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Lists the stored files, and removes expired ones. An empty file `NAME@PRINCIPAL` records the owner of `NAME`,
+    /// which keeps the owner out of the URL.
+    fn scan(&self) -> io::Result<Vec<Stored>> {
+        create_private_dir(&self.folder)?;
+        let (mut files, mut owners) = (Vec::new(), HashMap::new());
         for entry in std::fs::read_dir(&self.folder)? {
             let entry = entry?;
-            // Somebody may have removed it.
-            if let Ok(about) = entry.metadata() {
-                files.push((about.modified()?, about.len(), entry.path()));
+            // The operator may have removed it.
+            let (Ok(metadata), Ok(name)) = (entry.metadata(), entry.file_name().into_string()) else {
+                continue;
+            };
+            let modified = metadata.modified()?;
+            if modified.elapsed().is_ok_and(|age| age > KEPT) {
+                std::fs::remove_file(entry.path())?;
+            } else if let Some((name, owner)) = name.split_once('@') {
+                owners.insert(name.to_owned(), Tenant::parse(owner));
+            } else {
+                files.push(Stored {
+                    name,
+                    size: MIN_SIZE.max(metadata.len() as usize),
+                    modified,
+                    owner: None,
+                });
             }
         }
-        files.sort();
-        let mut used: u64 = files.iter().map(|(_, length, _)| length).sum();
-        for (since, length, path) in files {
-            let is_old = since.elapsed().is_ok_and(|age| age > KEPT);
-            if is_old || used + bytes > self.budget {
-                std::fs::remove_file(path)?;
-                used -= length;
-            }
+        for file in &mut files {
+            file.owner = owners.remove(&file.name).flatten();
         }
-        Ok(())
+        Ok(files)
     }
 
     /// Opens a file by its name. Blocks.
@@ -100,6 +148,14 @@ impl Files {
         let length = usize::try_from(file.metadata().ok()?.len()).ok()?;
         Some((file, length))
     }
+}
+
+struct Stored {
+    name: String,
+    size: usize,
+    modified: SystemTime,
+    /// `None` for all unlimited tenants.
+    owner: Option<Tenant>,
 }
 
 /// A piece that was read, and the file with what is left of it.
@@ -124,7 +180,7 @@ impl Download {
         name: &str,
     ) -> Result<Download, Problem> {
         let wanted = name.to_owned();
-        let next = Slow::start(server, client, move || {
+        let next = Slow::start(&server.services.pool, client, move || {
             let (file, length) = files.open(&wanted)?;
             read(file, length)
         })?;
@@ -149,7 +205,7 @@ impl Download {
         self.is_over = left == 0;
         self.next = match left {
             0 => None,
-            left => Some(Slow::start(&self.server, &self.client, move || read(file, left))?),
+            left => Some(Slow::start(&self.server.services.pool, &self.client, move || read(file, left))?),
         };
         Ok(())
     }
@@ -185,7 +241,7 @@ fn read(mut file: File, left: usize) -> Piece {
 }
 
 /// Why a file was not kept.
-pub fn problem(error: &io::Error) -> Problem {
+fn problem(error: &io::Error) -> Problem {
     log::warn!("a file was not kept: {error}");
     Refusal::new(Code::Storage, "the server's disk is full or fails, so it keeps no files now").into()
 }

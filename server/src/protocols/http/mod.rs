@@ -11,6 +11,7 @@ mod ntfy;
 mod openapi;
 mod origin;
 mod problem;
+mod proxy;
 mod request;
 mod response;
 mod routes;
@@ -32,7 +33,6 @@ use hubbub_shared::notification::Attachment;
 use problem::Problem;
 use request::{ChunkCursor, Request, MAX_HEAD};
 use response::{push_last_problem, push_problem, Response};
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ pub struct Http {
     /// A password that is being checked. The request waits.
     check: Option<Check>,
     /// A file that is being written to the disk. Its request waits.
-    upload: Option<Slow<io::Result<Attachment>>>,
+    upload: Option<Slow<Result<Attachment, Problem>>>,
     ongoing: Ongoing,
     successor: Option<Box<dyn Protocol>>,
     /// When it received something last.
@@ -76,6 +76,8 @@ pub struct Http {
     is_over: bool,
     /// Whether the last request came with a name.
     is_named: bool,
+    /// Whether a trusted proxy has forwarded a request on it.
+    is_forwarded: bool,
 }
 
 /// How a request ended. `Err` is answered, and closes the connection if the body has not arrived.
@@ -101,6 +103,7 @@ impl Http {
             chunks: ChunkCursor::default(),
             is_over: false,
             is_named: false,
+            is_forwarded: false,
         }
     }
 
@@ -118,13 +121,15 @@ impl Http {
         let Some(request) = Request::read(bytes)? else { return Ok(0) };
         self.last_sign = batch.now.instant;
         let site = self.site.clone();
-        if let Some(ip) = origin::behind_proxy(&site.web, &request, self.client.addr.ip()) {
-            self.client.set_ip(ip);
-            site.server.access.may_connect(ip, batch.now.unix_ms)?;
-        }
+        self.locate(&request, &site, batch)?;
         if !self.identify(&request, &site.server, batch)? {
             return Ok(0);
         }
+        if self.is_forwarded {
+            site.server.assign(&self.client, self.caller.login.as_deref(), batch.now.instant)?;
+            self.caller.refresh();
+        }
+        site.server.require_admitted(Some(&self.client))?;
         let access = &site.server.access;
         let is_known = self.caller.login.as_ref().is_some_and(|login| login.is_somebody());
         if !is_known && !origin::is_public(&request) {
@@ -168,6 +173,31 @@ impl Http {
         batch.ran_command();
         self.is_over |= !request.keeps_alive;
         Ok(length)
+    }
+
+    /// Sets the client's address to that of the request's sender. Fails if the address is banned.
+    fn locate(&mut self, request: &Request<'_>, site: &Site, batch: &mut Batch) -> Answered {
+        let (server, peer) = (&site.server, self.client.addr.ip());
+        let forwarded = proxy::forwarded_for(&site.web.trusted_proxies, request, peer);
+        self.is_forwarded |= forwarded.is_some();
+        if !self.is_forwarded {
+            return Ok(());
+        }
+
+        let addr = forwarded.unwrap_or(peer);
+        if addr != self.client.ip() {
+            self.client.set_ip(addr);
+            // Matching the previous visitor's credentials would bypass the login throttle.
+            if self.credentials.take().is_some() || !self.client.name().as_str().starts_with(UNNAMED) {
+                server.log_out(&self.client, batch);
+            }
+            // An address that is over quota may still log in.
+            let _ = server.assign(&self.client, None, batch.now.instant);
+            server.hub.client_is(&self.client, batch);
+            self.caller.refresh();
+        }
+        server.access.may_connect(addr, batch.now.unix_ms)?;
+        Ok(())
     }
 
     /// Takes a name, if it is free.
@@ -268,6 +298,11 @@ impl Protocol for Http {
                     self.is_over = true;
                 }
             }
+        }
+        let is_idle =
+            || used == unread.len() && self.successor.is_none() && !self.is_blocked() && !self.has_work();
+        if self.is_forwarded && is_idle() {
+            server.park(&self.client, batch.now.instant);
         }
         used
     }

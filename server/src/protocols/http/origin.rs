@@ -100,14 +100,6 @@ fn is_own(web: &Web, host: &str) -> bool {
         || hosts.any(|known| known.eq_ignore_ascii_case(host) || known.eq_ignore_ascii_case(name))
 }
 
-/// The address for which a proxy on this machine sends a request. It appends whom it serves to what a visitor may have made
-/// up, so only the last one is sure.
-pub fn behind_proxy(web: &Web, request: &Request<'_>, sender: IpAddr) -> Option<IpAddr> {
-    let told = request.last_header("x-forwarded-for")?;
-    let is_proxy = web.base_url.is_some() && sender.to_canonical().is_loopback();
-    told.rsplit(',').next().filter(|_| is_proxy)?.trim().parse().ok()
-}
-
 /// Whether a request without a body publishes something.
 fn changes(request: &Request<'_>) -> bool {
     matches!(request.path.last().map(|last| &**last), Some("publish" | "send" | "trigger"))

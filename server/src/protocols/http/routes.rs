@@ -3,7 +3,7 @@
 
 use super::commands::{self, Arguments};
 use super::connect::{upgrade, Connect};
-use super::files::{self, Download};
+use super::files::Download;
 use super::ntfy::account;
 use super::ntfy::message;
 use super::ntfy::publication::{self, Publication};
@@ -18,7 +18,7 @@ use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::channel_str;
+use hubbub_shared::names::{channel_str, is_hubs_own};
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::reply::Reply;
 use hubbub_shared::Op;
@@ -139,6 +139,7 @@ impl Http {
             ("GET", ["file", name]) => {
                 let files =
                     site.files.clone().ok_or_else(|| Problem::new(40401, "this server keeps no files"))?;
+                site.server.admit_public(&self.client, batch.now.instant)?;
                 self.successor = Some(Box::new(Download::start(&site.server, &self.client, files, name)?));
                 Ok(())
             }
@@ -204,8 +205,16 @@ impl Http {
     ) -> Answered {
         let server = self.site.server.clone();
         let Publication { channel, text, mut headers, at, cancels, file, reply } = publication;
+        let is_prepaid = file.is_some();
         if let Some((name, bytes)) = file {
-            server.authorize(&self.caller, &channel, batch.now)?;
+            // Replying to an inbox needs no write permission, so it must not store anything.
+            if is_hubs_own(server.authorize(&self.caller, &channel, batch.now)?.name()) {
+                return Err(Problem::new(40301, "files cannot be sent to inboxes; publish to a channel"));
+            }
+            if self.upload.is_none() {
+                let size = || bytes.len() + name.len() + text.len() + json!(headers).to_string().len();
+                self.caller.spend(1, size, batch.now)?;
+            }
             let Some(kept) = self.keep(&name, &bytes, request)? else { return Ok(()) };
             headers.insert("attachment".to_owned(), serde_json::to_string(&kept).unwrap_or_default().into());
         }
@@ -236,7 +245,13 @@ impl Http {
                 command.values[at] = value;
             }
         }
-        self.call(&command, batch)
+        // A message with a file was charged before the file was written.
+        let rate = self.caller.rate.take_if(|_| is_prepaid);
+        let answered = self.call(&command, batch);
+        if is_prepaid {
+            self.caller.rate = rate;
+        }
+        answered
     }
 
     /// The address at which the sender of a request reaches the hub.
@@ -261,7 +276,7 @@ impl Http {
         let files = files.clone().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
         if let Some(upload) = self.upload.take() {
             return match upload.take() {
-                Some(kept) => kept.map(Some).map_err(|error| files::problem(&error)),
+                Some(kept) => kept.map(Some),
                 None => {
                     self.upload = Some(upload);
                     Ok(None)
@@ -269,9 +284,11 @@ impl Http {
             };
         }
         files.check(bytes.len())?;
-        let url = self.url(request);
+        let (url, owner) = (self.url(request), self.client.tenant());
         let (name, bytes) = (name.to_owned(), bytes.to_owned());
-        self.upload = Some(Slow::start(server, &self.client, move || files.keep(&name, &bytes, &url))?);
+        self.upload = Some(Slow::start(&server.services.pool, &self.client, move || {
+            files.keep(&name, &bytes, &url, owner)
+        })?);
         Ok(None)
     }
 

@@ -10,7 +10,6 @@ use hubbub_shared::encoding::scan::{ScanError, Scanner};
 use hubbub_shared::encoding::{Out, Payload};
 use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
 use hubbub_shared::refusal::{Code, Refusal};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -113,7 +112,8 @@ impl Blob {
         self.client.set_last_words(Box::default());
         server.hub.count(batch);
         let asked = request(body).and_then(|(service, payload)| {
-            let turn = Some(turn_of_host(self.client.addr.ip()));
+            // Each request has its own connection, so all requests of a host share one turn.
+            let turn = Some(self.client.tenant().id);
             let request = NewRequest { service, payload, within: WITHIN, re: None, turn, once: None };
             server.request(&self.client, &request, batch)
         });
@@ -140,17 +140,6 @@ impl Blob {
             self.server.hub.close(&self.client, farewell, batch);
         }
     }
-}
-
-/// The turn in the pool that all requests of one host share. Each request has its own connection, so a thousand
-/// connections would otherwise count as a thousand callers.
-fn turn_of_host(ip: IpAddr) -> u64 {
-    const HOSTS: u64 = 1 << 63;
-    let bits = match ip.to_canonical() {
-        IpAddr::V4(ip) => u64::from(ip.to_bits()),
-        IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64,
-    };
-    HOSTS | bits
 }
 
 /// The framing of a request, once enough bytes have arrived. A length may also start with the byte of a brace (123

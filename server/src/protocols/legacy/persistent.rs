@@ -5,6 +5,7 @@
 //! the next frame waits in the read buffer, and later ones in the socket.
 
 use super::HALF_CLOSE_TIMEOUT;
+use crate::logging::audit;
 use crate::net::connection::{Detected, Input, Protocol, LONG_UNIT};
 use crate::operations::{NewRequest, Server, DEFAULT_DRAIN};
 use hubbub_hub::{Batch, Client, Farewell, Format, Now};
@@ -177,6 +178,7 @@ impl Persistent {
         let shown = serde_json::from_str::<Shown>(&message.payload()).ok();
         let server = &self.server;
         if let Err(refusal) = server.access.may_shut_down(&self.client, shown.as_ref().map(|s| &*s.token)) {
+            audit::login_failed(&self.client, "token", None, &refusal);
             return self.refuse(&refusal, batch);
         }
         log::info!(by = self.client.name().as_str(), addr:% = self.client.addr; "shutdown asked for");

@@ -2,6 +2,7 @@
 
 use super::filter::Filter;
 use crate::translate::Draft;
+use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{memory, AccountId, Credential, Hub, Principal, Values};
 use hubbub_shared::limits::{MAX_SESSION_EXPIRY_S, MAX_SESSION_MESSAGES};
 use hubbub_shared::message_id::MessageId;
@@ -124,30 +125,49 @@ pub struct Will {
     pub expiry_s: Option<u32>,
 }
 
-/// Something as it is stored.
-pub fn to_text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("plain fields serialize to JSON")
+/// Serializes a struct for storage, charged to `owner`.
+pub fn to_text(value: &impl Serialize, owner: Tenant) -> String {
+    Values::tag(serde_json::to_string(value).expect("plain fields serialize to JSON"), owner)
 }
 
-/// Refuses what would take more room than there is.
-pub fn check_room(values: &Values, key: &str, bytes: usize, percent: usize) -> Result<(), Refusal> {
+/// Refuses what would take more room than there is, or than the quota of `owner` allows.
+pub fn check_room(
+    values: &Values,
+    owner: Tenant,
+    key: &str,
+    bytes: usize,
+    percent: usize,
+) -> Result<(), Refusal> {
     if !values.has_room(key, bytes, percent) || !memory::may_hold(bytes) {
         return Err(Refusal::new(Code::TooMany, "there is no room for more retained messages and sessions"));
+    }
+    if !values.is_within_quota(owner, key, bytes, percent) {
+        return Err(quota::exceeded("retained messages and sessions"));
+    }
+    Ok(())
+}
+
+/// Refuses to add a will or packet ids to a session whose owner is well over quota. The margin lets existing sessions
+/// work while the quota is merely used up.
+pub fn check_growth(values: &Values, owner: Tenant, bytes: usize) -> Result<(), Refusal> {
+    if !values.is_within_quota(owner, "", bytes, 125) {
+        return Err(quota::exceeded("retained messages and sessions"));
     }
     Ok(())
 }
 
 /// Whether a queue with so many messages and bytes may store one of this length.
-pub fn may_queue(hub: &Hub, (count, bytes): (usize, usize), length: usize) -> bool {
+pub fn may_queue(hub: &Hub, owner: Tenant, (count, bytes): (usize, usize), length: usize) -> bool {
     let percent = if bytes + length < LONG_QUEUE { ROOM_OF_QUEUES } else { ROOM_OF_LONG_QUEUES };
     count < MAX_SESSION_MESSAGES
         && bytes < hub.limits.max_queue
-        && check_room(&hub.values, "", 1 + length, percent).is_ok()
+        && check_room(&hub.values, owner, "", 1 + length, percent).is_ok()
 }
 
 /// Publishes a message with a closure, and retains it if that works. An empty one deletes the retained message.
 pub fn retain<T>(
     values: &Values,
+    owner: Tenant,
     channel: &str,
     draft: &Draft<'_>,
     now_ms: i64,
@@ -157,7 +177,8 @@ pub fn retain<T>(
     if is_hubs_own(channel) {
         return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
     }
-    let (key, text) = (format!("{RETAINED}{channel}"), (!draft.payload.is_empty()).then(|| to_text(draft)));
-    text.iter().try_for_each(|text| check_room(values, &key, text.len(), ROOM_OF_RETAINED))?;
+    let (key, text) =
+        (format!("{RETAINED}{channel}"), (!draft.payload.is_empty()).then(|| to_text(draft, owner)));
+    text.iter().try_for_each(|text| check_room(values, owner, &key, text.len(), ROOM_OF_RETAINED))?;
     publish().inspect(|_| values.set(&key, text.as_deref(), now_ms))
 }

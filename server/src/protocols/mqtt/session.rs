@@ -155,7 +155,7 @@ impl Session {
         }
         drop(state);
         if self.is_persistent && known.is_none() {
-            check_room(&hub.values, "", filter.text.len(), 100)?;
+            check_room(&hub.values, self.subscriber.tenant(), "", filter.text.len(), 100)?;
         }
         self.route(&filter, batch)?;
         let filters = &mut self.state.lock().record.filters;
@@ -251,7 +251,7 @@ impl Session {
     pub fn save(&self, batch: &mut Batch) {
         if self.is_persistent {
             let record = &self.state.lock().record;
-            let text = to_text(record);
+            let text = to_text(record, self.subscriber.tenant());
             batch.worked(STORED + text.len());
             self.server.hub.values.set(&self.key.below(SESSIONS), Some(&text), record.since_ms);
         }
@@ -309,8 +309,9 @@ impl Session {
             let all = hub.values.all(&self.key.below(QUEUES));
             (all.len(), all.iter().map(|(_, text)| text.len()).sum())
         });
-        if may_queue(hub, (*count, *bytes), item.payload.raw().len()) {
-            let (key, text) = (self.key.entry(entry.id), to_text(&entry.with(channel, item)));
+        let owner = self.subscriber.tenant();
+        if may_queue(hub, owner, (*count, *bytes), item.payload.raw().len()) {
+            let (key, text) = (self.key.entry(entry.id), to_text(&entry.with(channel, item), owner));
             (*count, *bytes) = (*count + 1, *bytes + text.len());
             batch.worked(STORED + text.len());
             hub.values.add(&key, &text);
@@ -381,7 +382,7 @@ impl Session {
         let mut bytes = 0;
         for (count, entry) in link.queue.entries().enumerate() {
             if !entry.is_stored {
-                if !may_queue(&self.server.hub, (count, bytes), entry.bytes()) {
+                if !may_queue(&self.server.hub, self.subscriber.tenant(), (count, bytes), entry.bytes()) {
                     return false;
                 }
                 self.store(entry, batch);
@@ -392,7 +393,7 @@ impl Session {
     }
 
     fn store(&self, entry: &mut Entry, batch: &mut Batch) {
-        let text = to_text(entry);
+        let text = to_text(entry, self.subscriber.tenant());
         batch.worked(STORED + text.len());
         // Without a time, so that it loses if another server has delivered it meanwhile.
         self.server.hub.values.set(&self.key.entry(entry.id), Some(&text), 1);

@@ -12,7 +12,7 @@ use crate::operations::{Caller, Messages, Server};
 use crate::rt;
 use event_listener::Event;
 use futures::future::select_all;
-use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now, Principal};
+use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now, Principal, Values};
 use hubbub_shared::access::Kind;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -129,7 +129,10 @@ impl Mqtt {
         self.check_takeover(table, key, &client)?;
         if expiry_s > 0 {
             let bytes = will.as_ref().map_or(1, |will| will.draft.bytes());
-            check_room(&hub.values, &key.below(SESSIONS), bytes, 100)?;
+            check_room(&hub.values, client.tenant(), &key.below(SESSIONS), bytes, 100)?;
+            if will.is_some() {
+                record::check_growth(&hub.values, client.tenant(), bytes)?;
+            }
         }
         if let Some(old) = table.passing.get(&key).or(table.persistent.get(&key)).cloned() {
             self.send_away(&old, batch);
@@ -167,6 +170,7 @@ impl Mqtt {
         drop(state);
         // This login may have fewer rights than the last one. Until they count, messages are stored, and checked below.
         session.subscriber.set_name(name);
+        session.subscriber.admission.lock().quota = client.quota();
         session
             .subscriber
             .set_login(login.unwrap_or_else(|| self.server.access.login(Principal::Anonymous).into()));
@@ -287,7 +291,14 @@ impl Mqtt {
             server.publish(&caller, &grant, Messages::new(&[draft.item()]), Vec::new, batch)
         };
         let published = match Terms::of(draft.headers.as_deref()).retain {
-            true => record::retain(&server.hub.values, &channel, &draft, now.unix_ms, publish),
+            true => record::retain(
+                &server.hub.values,
+                session.subscriber.tenant(),
+                &channel,
+                &draft,
+                now.unix_ms,
+                publish,
+            ),
             false => publish(),
         };
         published.err().inspect(|refusal| self.log(&session.subscriber, refusal, batch));
@@ -320,6 +331,10 @@ impl Mqtt {
     ) -> Option<Arc<Session>> {
         let session = self.add(table, key, self.detached(ClientName::parse(&record.name).ok()?, batch), true);
         session.subscriber.set_login(self.server.access.login(record.principal.clone()).into());
+        let owner =
+            self.server.hub.values.get(&key.below(SESSIONS)).and_then(|text| Values::tenant_of(&text));
+        session.subscriber.admission.lock().quota =
+            owner.map(|owner| self.server.quotas.of(owner, batch.now.instant));
         if record.left_ms.is_none() && *record.server == *self.server.hub.name {
             // This server was killed. The client has not failed, and may be on another one by now.
             (record.left_ms, record.will) = (Some(batch.now.unix_ms), None);

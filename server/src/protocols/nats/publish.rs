@@ -84,6 +84,10 @@ impl Connection {
             Cow::Owned(_) => Err("services of the hub take and return UTF-8"),
         };
         if let Some(id) = subject.strip_prefix(RESPOND) {
+            if let Err(refusal) = self.caller.spend(1, || draft.bytes(), batch.now) {
+                self.refuse(&violation("Publish", subject, Some(&refusal)), batch);
+                return true;
+            }
             let mut error = None;
             each_header(draft.headers.as_deref().unwrap_or("{}"), |name, value| {
                 error = error.take().or((name == ERROR).then(|| value.to_owned()));

@@ -5,7 +5,10 @@ use super::super::problem::Problem;
 use super::super::request::Request;
 use super::message;
 use super::publication::names;
+use hubbub_hub::quota::{Lease, Resource};
+use hubbub_hub::Client;
 use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::limits::MAX_STREAM_FILTERS;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::{self, Notification, DEFAULT_PRIORITY};
 use parking_lot::RwLock;
@@ -14,9 +17,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Different filters at a time. Each looks at every message of its channels. A guess at a millisecond.
-const MAX_FILTERS: usize = 500;
-
 /// The filters in use, each with the number of streams that use it.
 static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::new());
 
@@ -24,7 +24,7 @@ static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::n
 const MAX_VALUES: usize = 16;
 
 /// What a message must have. What is `None` or empty does not matter.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Filter {
     id: Option<String>,
     message: Option<String>,
@@ -40,11 +40,12 @@ struct Filter {
 pub struct Filtered {
     /// Its number; 0 for none.
     pub number: u64,
+    _lease: Lease,
 }
 
 impl Filtered {
-    /// The filter that a request asks for.
-    pub fn read(request: &Request<'_>) -> Result<Filtered, Problem> {
+    /// The filter that a request asks for, charged to the client's quota.
+    pub fn read(request: &Request<'_>, client: &Client) -> Result<Filtered, Problem> {
         let text = |field: &str| request.parameter(names(field)).map(|text| text.into_owned());
         let list = |texts: Option<Cow<'_, str>>| {
             let texts = texts.unwrap_or_default();
@@ -74,17 +75,18 @@ impl Filtered {
         if is_empty {
             return Ok(Filtered::default());
         }
+        let lease = client.lease_shared(Resource::Filters, &filter)?;
         let mut filters = FILTERS.write();
         if let Some((number, (_, users))) = filters.iter_mut().find(|(_, (known, _))| *known == filter) {
             *users += 1;
-            return Ok(Filtered { number: *number });
+            return Ok(Filtered { number: *number, _lease: lease });
         }
-        if filters.len() >= MAX_FILTERS {
+        if filters.len() >= MAX_STREAM_FILTERS {
             return Err(Problem::new(42903, "too many different filters are in use on this server"));
         }
         let number = filters.last_key_value().map_or(1, |(last, _)| last + 1);
         filters.insert(number, (filter, 1));
-        Ok(Filtered { number })
+        Ok(Filtered { number, _lease: lease })
     }
 }
 

@@ -162,7 +162,7 @@ impl Stream {
         batch: &mut Batch,
     ) -> Result<Stream, Problem> {
         let client = caller.client()?.clone();
-        let filter = Filtered::read(request)?;
+        let filter = Filtered::read(request, &client)?;
         let subscribe = |name: &str| {
             let to = Subscription::to(Pattern::parse(name)?);
             Ok(Subscription { number: filter.number, ..to })

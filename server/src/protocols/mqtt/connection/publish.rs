@@ -59,6 +59,9 @@ impl Connection {
             draft = messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft);
         }
         if message.qos == 2 {
+            if self.session.is_persistent {
+                record::check_growth(&server.hub.values, self.client.tenant(), size_of_val(&packet))?;
+            }
             self.has_changed |= self.session.state.lock().record.received.insert(packet);
         }
         let Messages { run, acks } = messages;
@@ -68,7 +71,7 @@ impl Connection {
                 run.drafts.push(draft.clone());
                 let (channel, now_ms) = (run.channel().to_owned(), batch.now.unix_ms);
                 batch.ran_command();
-                record::retain(&server.hub.values, &channel, &draft, now_ms, || {
+                record::retain(&server.hub.values, self.client.tenant(), &channel, &draft, now_ms, || {
                     run.publish(true, &self.caller, server, batch)
                 })
             }

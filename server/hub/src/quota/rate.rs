@@ -1,8 +1,7 @@
-//! How much one user does: an account, or an address from which nobody has logged in. It limits connections, and messages
-//! and bytes a second. Whoever has been quiet may do some seconds' worth at once.
+//! Limits the messages and bytes that one tenant sends per second, with the generic cell rate algorithm. Pure.
 
 use hubbub_shared::refusal::{Code, Refusal};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// What may come at once after a pause. A guess: a script that publishes a file, or a client that reconnects.
@@ -19,44 +18,28 @@ pub struct Allowance {
     pub bytes: u64,
 }
 
-/// What one user does.
+/// The send rate of one tenant.
 #[derive(Debug)]
-pub struct Usage {
+pub struct RateLimiter {
     allowance: Allowance,
-    connections: AtomicU32,
     since: Instant,
     /// When what was done so far would be over at the allowed pace, in nanoseconds since `since`.
     messages: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl Usage {
-    /// A user who has done nothing yet.
-    pub fn new(allowance: Allowance, now: Instant) -> Usage {
+impl RateLimiter {
+    /// Creates a limiter with the full burst available.
+    pub fn new(allowance: Allowance, now: Instant) -> RateLimiter {
         let [messages, bytes] = [0, 0].map(AtomicU64::new);
-        Usage { allowance, connections: AtomicU32::new(0), since: now, messages, bytes }
-    }
-
-    /// One more connection, if there may be one.
-    pub fn enter(&self) -> Result<(), Refusal> {
-        let most = self.allowance.connections;
-        if self.connections.fetch_add(1, Ordering::AcqRel) < most || most == 0 {
-            return Ok(());
-        }
-        self.leave();
-        Err(Refusal::new(Code::TooMany, format!("you have {most} connections already, and may have no more")))
-    }
-
-    /// One connection less.
-    pub fn leave(&self) {
-        self.connections.fetch_sub(1, Ordering::AcqRel);
+        RateLimiter { allowance, since: now, messages, bytes }
     }
 
     /// Whether it can be forgotten.
     pub fn is_idle(&self, now: Instant) -> bool {
         let now = self.elapsed(now);
         let is_over = |due: &AtomicU64| due.load(Ordering::Relaxed) <= now;
-        self.connections.load(Ordering::Acquire) == 0 && is_over(&self.messages) && is_over(&self.bytes)
+        is_over(&self.messages) && is_over(&self.bytes)
     }
 
     /// Counts messages that are about to be sent. Refuses them if there were too many lately.
@@ -95,7 +78,7 @@ mod tests {
     #[test]
     fn a_burst_is_allowed_and_then_the_pace() {
         let start = Instant::now();
-        let usage = Usage::new(Allowance { messages: 10, ..Allowance::default() }, start);
+        let usage = RateLimiter::new(Allowance { messages: 10, ..Allowance::default() }, start);
         let sent = |from: Instant| (0..1_000).take_while(|_| usage.take(1, 1_000_000, from).is_ok()).count();
         assert_eq!(sent(start), 51);
         let refusal = usage.take(1, 1, start).expect_err("too many");
@@ -104,14 +87,5 @@ mod tests {
         assert!(
             !usage.is_idle(start + Duration::from_secs(1)) && usage.is_idle(start + Duration::from_secs(60))
         );
-    }
-
-    #[test]
-    fn connections_are_counted() {
-        let usage = Usage::new(Allowance { connections: 2, ..Allowance::default() }, Instant::now());
-        assert!(usage.enter().is_ok() && usage.enter().is_ok());
-        assert_eq!(usage.enter().expect_err("full").code, Code::TooMany);
-        usage.leave();
-        usage.enter().expect("room again");
     }
 }

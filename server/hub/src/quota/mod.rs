@@ -1,0 +1,258 @@
+//! Per-tenant quotas. A connection's [`Quota`] issues a [`Lease`] for each shared resource that the connection uses,
+//! and dropping the lease releases the resource. Stored data outlives leases, so it records its [`Tenant`] instead.
+//!
+//! The server decides which tenant a connection belongs to; this module only counts. Its locks are innermost.
+
+mod provisional;
+mod rate;
+mod tenant;
+
+pub use provisional::{Provisional, Registration};
+pub use rate::{Allowance, RateLimiter};
+pub use tenant::{network, Tenant, Tier};
+
+use hubbub_shared::limits::{Limits, MAX_STREAM_FILTERS};
+use hubbub_shared::refusal::{Code, Refusal};
+use parking_lot::Mutex;
+use std::collections::hash_map::{Entry, HashMap, RandomState};
+use std::hash::{BuildHasher, Hash};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// One in this many of `--max-clients` is reserved for admins and logins in progress. A guess.
+const RESERVED_SOCKETS: usize = 32;
+
+/// A resource that the clients of one server share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Resource {
+    /// Open connections, limited by `--user-connections`.
+    Connections,
+    /// Slots of `--max-clients`. A closed connection occupies one until its socket is dropped.
+    Sockets,
+    /// Distinct channels that are subscribed to or created, and therefore cannot be evicted.
+    Channels,
+    /// Distinct filters of HTTP streams.
+    Filters,
+    /// Bytes held by subscriptions, services, pending requests and incomplete input.
+    Memory,
+}
+
+/// The ledger of one server.
+pub struct Quotas {
+    limits: Limits,
+    allowance: Allowance,
+    hasher: RandomState,
+    ledger: Mutex<Ledger>,
+    rates: Mutex<HashMap<u64, Arc<RateLimiter>>>,
+}
+
+impl Quotas {
+    /// Creates an empty ledger.
+    pub fn new(limits: Limits, allowance: Allowance) -> Arc<Quotas> {
+        let (hasher, ledger, rates) = Default::default();
+        Arc::new(Quotas { limits, allowance, hasher, ledger, rates })
+    }
+
+    /// Returns the handle through which `tenant` is charged.
+    pub fn of(self: &Arc<Self>, tenant: Tenant, now: Instant) -> Quota {
+        let has_rate = self.allowance.messages > 0 || self.allowance.bytes > 0;
+        let rate = (has_rate && tenant != Tenant::default()).then(|| {
+            let mut rates = self.rates.lock();
+            if rates.len() == rates.capacity() {
+                rates.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.is_idle(now));
+                // Doubling amortizes the scan.
+                let live = rates.len();
+                rates.reserve(live);
+            }
+            rates.entry(tenant.id).or_insert_with(|| RateLimiter::new(self.allowance, now).into()).clone()
+        });
+        Quota { tenant, rate, quotas: self.clone() }
+    }
+
+    fn check(&self, tenant: Tenant, resource: Resource, wanted: usize, used: usize) -> Result<(), Refusal> {
+        let Limits { max_clients, max_channels, max_memory, .. } = self.limits;
+        let connections = self.allowance.connections as usize;
+        let sockets = max_clients - max_clients.div_ceil(RESERVED_SOCKETS).min(max_clients / 2);
+        let fits = |capacity| tenant.may_hold(wanted, used, capacity);
+        let (is_allowed, what) = match resource {
+            Resource::Connections => (wanted <= connections, "connections"),
+            // An explicit limit replaces the fair share, so that one account can run a whole fleet.
+            Resource::Sockets if connections > 0 && tenant.is_limited() => {
+                (used < tenant.reachable(sockets) && wanted <= connections + sockets / 4, "connections")
+            }
+            Resource::Sockets => (fits(sockets), "connections"),
+            Resource::Channels => (fits(max_channels), "channels"),
+            Resource::Filters => (fits(MAX_STREAM_FILTERS), "stream filters"),
+            Resource::Memory => {
+                (fits(max_memory / 2), "memory for subscriptions, services, requests and input")
+            }
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        Err(exceeded(what))
+    }
+}
+
+/// The `too-many` error for an exhausted quota of `what`.
+pub fn exceeded(what: &str) -> Refusal {
+    Refusal::new(Code::TooMany, format!("your quota of {what} is used up; release some, or ask an admin"))
+}
+
+/// One tenant's handle to the ledger.
+#[derive(Clone)]
+pub struct Quota {
+    /// The tenant that is charged.
+    pub tenant: Tenant,
+    /// The tenant's rate limiter, if `--user-messages` or `--user-bytes` applies.
+    pub rate: Option<Arc<RateLimiter>>,
+    quotas: Arc<Quotas>,
+}
+
+impl Quota {
+    /// Leases `amount` units of a resource. Fails with `too-many` if that exceeds the quota.
+    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<Lease, Refusal> {
+        self.charge(resource, amount, None)
+    }
+
+    /// Leases one item that counts once however often it is leased. Fails with `too-many` if that exceeds the quota.
+    pub fn acquire_shared(&self, resource: Resource, item: impl Hash) -> Result<Lease, Refusal> {
+        self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
+    }
+
+    fn charge(&self, resource: Resource, amount: usize, item: Option<u64>) -> Result<Lease, Refusal> {
+        let (quotas, tenant) = (&self.quotas, self.tenant);
+        let is_counted = match resource {
+            Resource::Connections => quotas.allowance.connections > 0 && tenant != Tenant::default(),
+            Resource::Sockets | Resource::Filters => true,
+            Resource::Channels | Resource::Memory => tenant.is_limited(),
+        };
+        if !is_counted {
+            return Ok(Lease::default());
+        }
+
+        let (own, total) = (Some(tenant.id), None);
+        let mut ledger = quotas.ledger.lock();
+        let has_item = |holder| item.is_some() && ledger.get((holder, resource, item)) > 0;
+        if !has_item(own) {
+            // Sharing another tenant's item needs no free capacity.
+            let used = if has_item(total) { 0 } else { ledger.get((total, resource, None)) };
+            quotas.check(tenant, resource, ledger.get((own, resource, None)) + amount, used)?;
+        }
+        for holder in [own, total] {
+            if item.is_none() || ledger.add((holder, resource, item), 1) == 1 {
+                ledger.add((holder, resource, None), amount);
+            }
+        }
+        let charge = Charge { quotas: quotas.clone(), tenant: tenant.id, resource, amount, item };
+        Ok(Lease { _charge: Some(Arc::new(charge)) })
+    }
+}
+
+/// A charge against a quota, released when its last clone is dropped. The default charges nothing.
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Lease {
+    _charge: Option<Arc<Charge>>,
+}
+
+impl std::fmt::Debug for Lease {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Lease").finish_non_exhaustive()
+    }
+}
+
+/// The quota state of one connection.
+#[derive(Default)]
+pub struct Admission {
+    /// The quota that the connection's resources are charged to.
+    pub quota: Option<Quota>,
+    /// Its lease of [`Resource::Connections`].
+    pub connection: Option<Lease>,
+    /// Its lease of [`Resource::Sockets`].
+    pub socket: Option<Lease>,
+    /// Its lease of [`Resource::Memory`] for incomplete input.
+    pub input: Lease,
+    /// Set while it has no socket lease and may be evicted.
+    pub provisional: Option<Box<Registration>>,
+    /// Whether it is an idle keep-alive connection of a proxy, which belongs to no tenant.
+    pub is_parked: bool,
+    /// Whether it uses a function that requires no rights, such as a download, and so need not log in.
+    pub is_public: bool,
+}
+
+struct Charge {
+    quotas: Arc<Quotas>,
+    tenant: u64,
+    resource: Resource,
+    amount: usize,
+    item: Option<u64>,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        let mut ledger = self.quotas.ledger.lock();
+        for holder in [Some(self.tenant), None] {
+            if self.item.is_none() || ledger.subtract((holder, self.resource, self.item), 1) == 0 {
+                ledger.subtract((holder, self.resource, None), self.amount);
+            }
+        }
+    }
+}
+
+/// A tenant (`None`: all of them), a resource, and a shared item whose references are counted (`None`: the amount).
+type Key = (Option<u64>, Resource, Option<u64>);
+
+#[derive(Default)]
+struct Ledger(HashMap<Key, usize, foldhash::fast::RandomState>);
+
+impl Ledger {
+    fn get(&self, key: Key) -> usize {
+        self.0.get(&key).copied().unwrap_or_default()
+    }
+
+    fn add(&mut self, key: Key, amount: usize) -> usize {
+        *self.0.entry(key).and_modify(|count| *count += amount).or_insert(amount)
+    }
+
+    fn subtract(&mut self, key: Key, amount: usize) -> usize {
+        let Entry::Occupied(mut entry) = self.0.entry(key) else { return 0 };
+        *entry.get_mut() -= amount;
+        match *entry.get() {
+            0 => entry.remove(),
+            left => left,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quotas() -> Arc<Quotas> {
+        Quotas::new(Limits { max_channels: 64, ..Limits::default() }, Allowance::default())
+    }
+
+    fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<Lease> {
+        let quota = quotas.of(Tenant { id, tier }, Instant::now());
+        (0..100).map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok()).collect()
+    }
+
+    #[test]
+    fn each_tenant_leaves_room_for_the_next() {
+        let quotas = quotas();
+        let held = [1, 2, 3].map(|id| exhaust(&quotas, id, Tier::Account));
+        assert_eq!(held.each_ref().map(Vec::len), [32, 16, 8]);
+        assert_eq!(exhaust(&quotas, 1, Tier::Account).len(), 32, "the same items count once");
+        assert_eq!(exhaust(&quotas, 4, Tier::Unlimited).len(), 100);
+        drop(held);
+        assert!(quotas.ledger.lock().0.is_empty());
+    }
+
+    #[test]
+    fn many_addresses_leave_room_for_accounts() {
+        let quotas = quotas();
+        let held: Vec<_> = (1..100).flat_map(|id| exhaust(&quotas, id, Tier::Anonymous)).collect();
+        assert_eq!((held.len(), exhaust(&quotas, 100, Tier::Account).len()), (48, 8));
+    }
+}

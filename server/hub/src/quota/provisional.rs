@@ -1,0 +1,107 @@
+//! The registry of provisional connections: those that hold no share of `--max-clients`, usually because they have yet
+//! to log in. The listener evicts them when the server is full. Generic over the connection type.
+
+use event_listener::Event;
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+/// The provisional connections of one server.
+pub struct Provisional<T> {
+    state: Arc<Mutex<State<T>>>,
+    /// Notified when a connection is registered.
+    pub added: Event,
+}
+
+struct State<T> {
+    last_id: u64,
+    by_network: HashMap<IpAddr, BTreeMap<u64, Weak<T>>>,
+    /// Networks by their number of connections, then by the age of their oldest one.
+    ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
+}
+
+/// An entry of [`Provisional`], removed on drop.
+pub struct Registration {
+    /// When the connection became provisional.
+    pub since: Instant,
+    remove: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        (self.remove)();
+    }
+}
+
+impl<T> Default for Provisional<T> {
+    fn default() -> Self {
+        let state = State { last_id: 0, by_network: HashMap::new(), ranking: BTreeSet::new() };
+        Provisional { state: Arc::new(Mutex::new(state)), added: Event::new() }
+    }
+}
+
+impl<T: Send + Sync + 'static> Provisional<T> {
+    /// Registers a connection from `network`.
+    pub fn register(&self, connection: &Arc<T>, network: IpAddr, since: Instant) -> Registration {
+        let mut state = self.state.lock();
+        state.last_id += 1;
+        let (id, shared) = (state.last_id, self.state.clone());
+        state.update(network, |all| all.insert(id, Arc::downgrade(connection)));
+        self.added.notify(1);
+        Registration {
+            since,
+            remove: Box::new(move || drop(shared.lock().update(network, |all| all.remove(&id)))),
+        }
+    }
+
+    /// Removes the oldest connection of the network that has the most, so that a flood displaces itself first.
+    pub fn pop_victim(&self) -> Option<Arc<T>> {
+        let mut state = self.state.lock();
+        loop {
+            let (.., network) = *state.ranking.last()?;
+            if let Some(victim) = state.update(network, BTreeMap::pop_first)?.1.upgrade() {
+                return Some(victim);
+            }
+        }
+    }
+
+    /// Returns all registered connections.
+    pub fn all(&self) -> Vec<Arc<T>> {
+        self.state.lock().by_network.values().flat_map(BTreeMap::values).filter_map(Weak::upgrade).collect()
+    }
+}
+
+impl<T> State<T> {
+    fn update<R>(&mut self, network: IpAddr, change: impl FnOnce(&mut BTreeMap<u64, Weak<T>>) -> R) -> R {
+        let rank = |all: &BTreeMap<u64, Weak<T>>| Some((all.len(), Reverse(*all.keys().next()?), network));
+        let mut all = self.by_network.remove(&network).unwrap_or_default();
+        if let Some(old) = rank(&all) {
+            self.ranking.remove(&old);
+        }
+        let result = change(&mut all);
+        if let Some(new) = rank(&all) {
+            self.ranking.insert(new);
+            self.by_network.insert(network, all);
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_displaces_itself_first() {
+        let (registry, now) = (Provisional::default(), Instant::now());
+        let connections = [10_u8, 20, 21, 22, 30].map(Arc::new);
+        let register = |n: &Arc<u8>| registry.register(n, [10, 0, 0, **n / 10].into(), now);
+        let mut entries: Vec<_> = connections.iter().map(register).collect();
+        entries.pop();
+        let victims: Vec<u8> = std::iter::from_fn(|| registry.pop_victim()).map(|n| *n).collect();
+        assert_eq!(victims, [20, 21, 10, 22]);
+    }
+}

@@ -1,0 +1,80 @@
+//! The identity that quotas are charged to, and the fair-share rule that applies to it. Pure.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+
+/// An account, or the network of an anonymous client. The default is the operator.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Tenant {
+    /// A hash of the account or network, stable across servers and restarts.
+    pub id: u64,
+    /// The share of each resource that it may hold.
+    pub tier: Tier,
+}
+
+/// The class of a [`Tenant`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Tier {
+    /// May use the whole capacity: admins, and the users of a hub without access control.
+    #[default]
+    Unlimited,
+    /// An ordinary account.
+    Account,
+    /// An address. Addresses are cheap, so the last quarter of each resource is reserved for accounts.
+    Anonymous,
+}
+
+impl Tenant {
+    /// Whether the fair-share rule applies.
+    pub fn is_limited(self) -> bool {
+        self.tier != Tier::Unlimited
+    }
+
+    /// The part of `capacity` that tenants of this tier can reach together.
+    pub fn reachable(self, capacity: usize) -> usize {
+        match self.tier {
+            Tier::Anonymous => capacity - capacity / 4,
+            Tier::Account | Tier::Unlimited => capacity,
+        }
+    }
+
+    /// Whether its holdings may grow to `wanted` while `used` of `capacity` is allocated.
+    ///
+    /// A tenant may hold half of the capacity, and no more than is still free (the dynamic threshold of Choudhury and
+    /// Hahne, 1998). This leaves room for newcomers without knowing the number of tenants.
+    pub fn may_hold(self, wanted: usize, used: usize, capacity: usize) -> bool {
+        let capacity = self.reachable(capacity);
+        !self.is_limited() || wanted <= capacity.div_ceil(2).min(capacity.saturating_sub(used))
+    }
+
+    /// Parses the [`Display`](fmt::Display) form, which is stored with files and values.
+    pub fn parse(text: &str) -> Option<Tenant> {
+        let (tier, id) = text.split_at_checked(1)?;
+        let tier = match tier {
+            "u" => Tier::Unlimited,
+            "a" => Tier::Account,
+            "n" => Tier::Anonymous,
+            _ => return None,
+        };
+        Some(Tenant { id: u64::from_str_radix(id, 16).ok()?, tier })
+    }
+}
+
+impl fmt::Display for Tenant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tier = match self.tier {
+            Tier::Unlimited => 'u',
+            Tier::Account => 'a',
+            Tier::Anonymous => 'n',
+        };
+        write!(f, "{tier}{:016x}", self.id)
+    }
+}
+
+/// Maps an IPv6 address to its /64, which a single host usually controls. IPv4 addresses are unchanged.
+pub fn network(addr: IpAddr) -> IpAddr {
+    match addr.to_canonical() {
+        IpAddr::V6(addr) => Ipv6Addr::from(u128::from(addr) >> 64 << 64).into(),
+        addr => addr,
+    }
+}

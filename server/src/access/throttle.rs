@@ -1,0 +1,280 @@
+//! Throttles password guessing, and caches verified passwords. Pure: the caller hashes and supplies the time.
+//!
+//! Only failures count, and no success resets a counter. Each failure is charged to several scopes:
+//!
+//! | scope | stops |
+//! |---|---|
+//! | address and name | guessing one account's password |
+//! | address, and IPv6 /48 | spraying many names |
+//! | name | guessing from many addresses; it slows logins down but never refuses them |
+//!
+//! Only the first applies to an address from which the account has logged in before. Repeating a wrong password is not a
+//! new guess and throttles that password alone, so a misconfigured device affects no other client.
+
+use super::secrets::{hash_token, is_same};
+use hubbub_hub::quota::network;
+use hubbub_shared::refusal::{Code, Refusal};
+use std::collections::hash_map::{HashMap, RandomState};
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+/// The backoff starts at one second and doubles up to this.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_DOUBLINGS: u32 = 6;
+/// How long a verified password is accepted without hashing. A guess; HTTP clients send it with every request.
+const CACHE_TTL: Duration = Duration::from_secs(600);
+/// Entries per table. A guess: a few megabytes.
+const MAX_ENTRIES: usize = 50_000;
+
+/// One attempt to log in with a password.
+pub struct Attempt {
+    network: IpAddr,
+    name: String,
+    /// Digests of the account's password hash, and of the attempted password salted with that hash.
+    credential: String,
+    password: String,
+}
+
+impl Attempt {
+    /// Describes an attempt. `hash` is the account's password hash, if it has one.
+    pub fn new(addr: IpAddr, name: &str, password: &str, hash: Option<&str>) -> Attempt {
+        let hash = hash.unwrap_or_default();
+        Attempt {
+            network: network(addr),
+            name: name.to_ascii_lowercase(),
+            credential: hash_token(hash),
+            password: hash_token(&format!("{hash}\n{password}")),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Hash)]
+enum Scope {
+    Password,
+    Pair,
+    Address,
+    Site,
+    Name,
+}
+
+impl Scope {
+    /// The failures after which the backoff starts, and the time in which one is forgotten. Guesses.
+    fn policy(self) -> (u32, Duration) {
+        match self {
+            Scope::Password | Scope::Pair => (5, Duration::from_secs(600)),
+            Scope::Address => (20, Duration::from_secs(30)),
+            Scope::Site | Scope::Name => (50, Duration::from_secs(30)),
+        }
+    }
+}
+
+/// A leaky bucket of failures.
+struct Bucket {
+    empty_at: Instant,
+    blocked_until: Instant,
+}
+
+struct Verified {
+    credential: String,
+    password: String,
+    at: Instant,
+}
+
+/// The recent password logins of one server.
+#[derive(Default)]
+pub struct Throttle {
+    hasher: RandomState,
+    failures: HashMap<u64, Bucket>,
+    verified: HashMap<u64, Verified>,
+}
+
+impl Throttle {
+    /// Returns whether the password is correct, if the cache can tell. Otherwise hash it and call [`Throttle::finish`].
+    ///
+    /// Fails with `rate-limited` during a backoff. A mismatch with the cache counts immediately: the lack of an instant
+    /// reply reveals it, even if the client disconnects.
+    pub fn begin(&mut self, attempt: &Attempt, now: Instant) -> Result<Option<bool>, Refusal> {
+        self.check(attempt, now)?;
+        let is_current =
+            |cached: &&Verified| cached.credential == attempt.credential && now - cached.at < CACHE_TTL;
+        let cached = self.verified.get(&self.key(Scope::Pair, attempt)).filter(is_current);
+        let is_correct = cached.map(|cached| is_same(&cached.password, &attempt.password));
+        if is_correct == Some(false) {
+            self.fail(attempt, now);
+        }
+        Ok(is_correct)
+    }
+
+    /// Records the result of hashing. Fails with `rate-limited` if parallel attempts have started a backoff in the
+    /// meantime; the result must then be withheld.
+    pub fn finish(&mut self, attempt: &Attempt, is_correct: bool, now: Instant) -> Result<(), Refusal> {
+        self.check(attempt, now)?;
+        if is_correct {
+            prune(&mut self.verified, |verified| verified.at);
+            let (credential, password) = (attempt.credential.clone(), attempt.password.clone());
+            self.verified.insert(self.key(Scope::Pair, attempt), Verified { credential, password, at: now });
+        } else {
+            self.fail(attempt, now);
+        }
+        Ok(())
+    }
+
+    /// Whether the account is under a distributed attack and has not logged in from this address before.
+    pub fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
+        !self.is_familiar(attempt) && self.level(Scope::Name, attempt, now) >= Scope::Name.policy().0
+    }
+
+    fn is_familiar(&self, attempt: &Attempt) -> bool {
+        self.verified.contains_key(&self.key(Scope::Pair, attempt))
+    }
+
+    fn check(&self, attempt: &Attempt, now: Instant) -> Result<(), Refusal> {
+        let scopes: &[Scope] = if self.is_familiar(attempt) {
+            &[Scope::Password, Scope::Pair]
+        } else {
+            &[Scope::Password, Scope::Pair, Scope::Address, Scope::Site]
+        };
+        let buckets = scopes.iter().filter_map(|scope| self.failures.get(&self.key(*scope, attempt)));
+        let wait = buckets.map(|bucket| bucket.blocked_until - now).max().unwrap_or_default();
+        if wait.is_zero() {
+            return Ok(());
+        }
+        let message =
+            format!("too many wrong logins from your address; wait {} s", wait.as_secs_f64().ceil());
+        Err(Refusal::new(Code::RateLimited, message).retry_after(wait))
+    }
+
+    fn fail(&mut self, attempt: &Attempt, now: Instant) {
+        prune(&mut self.failures, |bucket| bucket.empty_at);
+        let is_repeated = self.level(Scope::Password, attempt, now) > 0;
+        self.add(Scope::Password, attempt, now);
+        if is_repeated {
+            return;
+        }
+
+        let is_suspect = self.is_suspect(attempt, now);
+        let pair = self.add(Scope::Pair, attempt, now);
+        if is_suspect {
+            pair.blocked_until = now + MAX_BACKOFF;
+        }
+        for scope in [Scope::Address, Scope::Site, Scope::Name] {
+            self.add(scope, attempt, now);
+        }
+    }
+
+    fn add(&mut self, scope: Scope, attempt: &Attempt, now: Instant) -> &mut Bucket {
+        let (free, leak) = scope.policy();
+        let excess = (self.level(scope, attempt, now) + 1).checked_sub(free);
+        let key = self.key(scope, attempt);
+        let bucket = self.failures.entry(key).or_insert(Bucket { empty_at: now, blocked_until: now });
+        bucket.empty_at = (bucket.empty_at.max(now) + leak).min(now + leak * (free + MAX_DOUBLINGS));
+        if let Some(excess) = excess {
+            bucket.blocked_until = now + MAX_BACKOFF.min(Duration::from_secs(1 << excess.min(MAX_DOUBLINGS)));
+        }
+        bucket
+    }
+
+    /// The number of failures that are still remembered.
+    fn level(&self, scope: Scope, attempt: &Attempt, now: Instant) -> u32 {
+        let bucket = self.failures.get(&self.key(scope, attempt));
+        bucket.map_or(0, |bucket| (bucket.empty_at - now).div_duration_f64(scope.policy().1).ceil() as u32)
+    }
+
+    fn key(&self, scope: Scope, attempt: &Attempt) -> u64 {
+        let Attempt { network, name, password, .. } = attempt;
+        match (scope, network) {
+            (Scope::Password, _) => self.hasher.hash_one((scope, network, name, password)),
+            (Scope::Pair, _) => self.hasher.hash_one((scope, network, name)),
+            (Scope::Site, IpAddr::V6(network)) => self.hasher.hash_one((scope, network.to_bits() >> 80)),
+            (Scope::Address | Scope::Site, _) => self.hasher.hash_one((scope, network)),
+            (Scope::Name, _) => self.hasher.hash_one((scope, name)),
+        }
+    }
+}
+
+/// Drops the lower-ranked half of a full table. Full buckets rank highest, so single failures cannot flush them.
+fn prune<T>(table: &mut HashMap<u64, T>, rank: impl Fn(&T) -> Instant) {
+    if table.len() >= MAX_ENTRIES {
+        let mut ranks: Vec<Instant> = table.values().map(&rank).collect();
+        let median = *ranks.select_nth_unstable(MAX_ENTRIES / 2).1;
+        table.retain(|_, entry| rank(entry) > median);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attempt(host: u32, name: &str, password: &str) -> Attempt {
+        Attempt::new(host.to_be_bytes().into(), name, password, Some("hash"))
+    }
+
+    /// `None` if the attempt is throttled.
+    fn login(throttle: &mut Throttle, host: u32, name: &str, password: &str, now: Instant) -> Option<bool> {
+        let (attempt, is_correct) = (attempt(host, name, password), password == "right");
+        let cached = throttle.begin(&attempt, now).ok()?;
+        cached.or_else(|| throttle.finish(&attempt, is_correct, now).ok().map(|()| is_correct))
+    }
+
+    #[test]
+    fn the_backoff_doubles_despite_successful_logins() {
+        let (throttle, mut now) = (&mut Throttle::default(), Instant::now());
+        let waits = (0..13).map(|n| {
+            let before = now;
+            assert_eq!(login(throttle, 1, "eve", "right", now), Some(true));
+            while login(throttle, 1, "ann", "right", now).is_none() {
+                now += Duration::from_secs(1);
+            }
+            assert_eq!(login(throttle, 1, "ANN", &n.to_string(), now), Some(false));
+            (now - before).as_secs()
+        });
+        assert_eq!(waits.collect::<Vec<_>>(), [0, 0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 60, 60]);
+    }
+
+    #[test]
+    fn abandoned_attempts_cannot_probe_the_cache() {
+        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        login(throttle, 1, "ann", "right", now);
+        let changed = Attempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
+        assert_eq!(throttle.begin(&changed, now).ok(), Some(None));
+        assert_eq!(
+            (0..99).filter(|n| throttle.begin(&attempt(1, "ann", &n.to_string()), now).is_ok()).count(),
+            5
+        );
+        assert_eq!(login(throttle, 1, "ann", "right", now), None);
+    }
+
+    #[test]
+    fn parallel_attempts_reveal_no_more_results() {
+        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        let attempts: Vec<_> = (0..99).map(|n| attempt(1, "ann", &n.to_string())).collect();
+        assert!(attempts.iter().all(|attempt| throttle.begin(attempt, now).is_ok()));
+        assert_eq!(attempts.iter().filter(|attempt| throttle.finish(attempt, false, now).is_ok()).count(), 5);
+    }
+
+    #[test]
+    fn spraying_is_throttled_but_familiar_accounts_log_in() {
+        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        login(throttle, 1, "ann", "right", now);
+        assert_eq!((0..99).filter_map(|n| login(throttle, 1, &n.to_string(), "wrong", now)).count(), 20);
+        assert_eq!(login(throttle, 1, "ann", "right", now), Some(true));
+    }
+
+    #[test]
+    fn many_addresses_neither_flush_the_table_nor_lock_the_account() {
+        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        let guesses = |throttle: &mut Throttle, host| {
+            (0..9).map_while(|n| login(throttle, host, "ann", &n.to_string(), now)).count()
+        };
+        assert_eq!(guesses(throttle, 1), 5);
+        for host in 10..20_000 {
+            login(throttle, host, "ann", "wrong", now);
+        }
+        assert!(throttle.failures.len() <= MAX_ENTRIES);
+        assert_eq!((guesses(throttle, 1), guesses(throttle, 2)), (0, 1));
+        assert!(throttle.is_suspect(&attempt(3, "ann", "right"), now));
+        assert_eq!(login(throttle, 3, "ann", "right", now), Some(true));
+        assert!(!throttle.is_suspect(&attempt(3, "ann", "right"), now));
+    }
+}

@@ -1,0 +1,142 @@
+//! Admission control: assigns each connection to a tenant and charges it to that tenant's quota.
+//!
+//! A connection's account is unknown until it logs in, so an anonymous connection is never refused outright. If it has no
+//! rights, or its address is over quota, it is *provisional*: it may log in, but times out and may be evicted.
+
+use super::context::{Result, Server};
+use hubbub_hub::quota::{self, network, Admission, Lease, Resource, Tenant, Tier};
+use hubbub_hub::{Batch, Client, Farewell, Login, Principal};
+use hubbub_shared::refusal::{Code, Refusal};
+use sha2::{Digest, Sha256};
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The time to start a login from an address that is over quota. A guess: a TLS handshake on a slow link.
+const OVER_QUOTA_GRACE: Duration = Duration::from_secs(3);
+
+impl Server {
+    /// Admits a new connection as anonymous, or closes it if its address is banned.
+    pub fn admit(&self, client: &Arc<Client>, batch: &mut Batch) {
+        client.allow_direct(self.access.may_something(None, None));
+        self.reassign(client, batch.now.instant);
+        if let Err(refusal) = self.access.may_connect(client.ip(), batch.now.unix_ms) {
+            self.hub.close(client, Farewell::Sent(refusal), batch);
+        }
+    }
+
+    /// Charges a connection to the tenant of `login`, or to its address if that is anonymous.
+    ///
+    /// Fails with `too-many` if the tenant is over quota. An anonymous connection then becomes provisional; any other
+    /// keeps its previous assignment.
+    pub fn assign(&self, client: &Arc<Client>, login: Option<&Login>, now: Instant) -> Result<()> {
+        let (login, addr) = (login.filter(|login| login.is_somebody()), client.ip());
+        let quota = self.quotas.of(self.tenant(login, addr), now);
+        let has_rights = login.is_some() || self.access.may_something(None, None);
+
+        let admission = &mut *client.admission.lock();
+        let is_same = admission.quota.as_ref().is_some_and(|old| old.tenant.id == quota.tenant.id);
+        let renew = |held: &Option<Lease>, resource| match held {
+            Some(lease) if is_same => Ok(lease.clone()),
+            _ => quota.acquire(resource, 1),
+        };
+        let leases = renew(&admission.connection, Resource::Connections).and_then(|connection| {
+            let needs_socket = has_rights || admission.is_public;
+            let socket = needs_socket.then(|| renew(&admission.socket, Resource::Sockets)).transpose()?;
+            Ok((Some(connection), socket))
+        });
+        if leases.is_err() && login.is_some() {
+            return leases.map(drop);
+        }
+
+        client.is_over_quota.store(leases.is_err(), Ordering::Relaxed);
+        (admission.connection, admission.socket) = leases.clone().unwrap_or_default();
+        if admission.socket.is_some() {
+            admission.provisional = None;
+        } else if admission.provisional.is_none() || admission.is_parked || !is_same {
+            admission.provisional = Some(self.hub.provisional.register(client, network(addr), now).into());
+        }
+        (admission.quota, admission.is_parked) = (Some(quota), false);
+        leases.map(drop)
+    }
+
+    /// Updates a connection's assignment after its login or the ACLs have changed.
+    pub fn reassign(&self, client: &Arc<Client>, now: Instant) {
+        let is_parked = client.admission.lock().is_parked;
+        if !is_parked {
+            // A failure is recorded in the client, and reported by `require_admitted`.
+            let _ = self.assign(client, client.login().as_deref(), now);
+        }
+    }
+
+    /// Exempts a connection from the login timeout. Fails with `too-many` if its tenant is over quota.
+    pub fn admit_public(&self, client: &Arc<Client>, now: Instant) -> Result<()> {
+        client.admission.lock().is_public = true;
+        self.assign(client, client.login().as_deref(), now)
+    }
+
+    /// Fails with `too-many` while a connection is anonymous and its address is over quota.
+    #[inline]
+    pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {
+        match client.filter(|client| client.is_over_quota.load(Ordering::Relaxed)) {
+            Some(client) => self.assign(client, client.login().as_deref(), Instant::now()),
+            None => Ok(()),
+        }
+    }
+
+    /// Releases the leases of a proxy's idle connection, whose next request may come from another tenant.
+    pub fn park(&self, client: &Arc<Client>, now: Instant) {
+        let provisional = Some(self.hub.provisional.register(client, network(client.addr.ip()), now).into());
+        let mut admission = client.admission.lock();
+        *admission =
+            Admission { quota: admission.quota.take(), provisional, is_parked: true, ..Admission::default() };
+    }
+
+    /// Closes a provisional connection that has not logged in within its time.
+    pub fn expire_provisional(&self, client: &Arc<Client>, batch: &mut Batch) {
+        let (now, timeout_s) = (batch.now.instant, self.hub.limits.idle_timeout_s);
+        let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
+        let is_due = || {
+            let timeout = if is_over_quota() { OVER_QUOTA_GRACE } else { Duration::from_secs(timeout_s) };
+            let admission = client.admission.lock();
+            !admission.is_parked
+                && admission.provisional.as_ref().is_some_and(|entry| now - entry.since >= timeout)
+        };
+        // A password check in progress may still succeed.
+        if !is_due() || client.is_waiting() || client.is_gone() {
+            return;
+        }
+        self.reassign(client, now);
+        if !is_due() {
+            return;
+        }
+
+        let farewell = if client.format().name == "http" {
+            // An unsolicited response would be taken for the answer to the next request.
+            Farewell::Left("login timeout")
+        } else if is_over_quota() {
+            Farewell::Sent(quota::exceeded("connections"))
+        } else {
+            Farewell::Sent(Refusal::new(Code::Timeout, format!("log in within {timeout_s} s of connecting")))
+        };
+        self.hub.close(client, farewell, batch);
+    }
+
+    fn tenant(&self, login: Option<&Login>, addr: IpAddr) -> Tenant {
+        let access = &self.access;
+        let (key, tier) = match login.map(|login| &login.principal) {
+            Some(Principal::Operator) => return Tenant::default(),
+            Some(account @ Principal::Account(..)) => {
+                let tier = if access.is_admin(login) { Tier::Unlimited } else { Tier::Account };
+                (format!("account/{}", account.namespace()), tier)
+            }
+            Some(Principal::Anonymous) | None => {
+                let is_trusted =
+                    access.is_plain() || addr.to_canonical().is_loopback() && !access.has_accounts();
+                (network(addr).to_string(), if is_trusted { Tier::Unlimited } else { Tier::Anonymous })
+            }
+        };
+        Tenant { id: Sha256::digest(key).iter().fold(0, |id, byte| id << 8 | u64::from(*byte)), tier }
+    }
+}

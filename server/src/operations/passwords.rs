@@ -1,0 +1,87 @@
+//! Verifies passwords under the login throttle, on threads that run nothing else. Called by [`super::logins`].
+
+use super::slow::Slow;
+use crate::access::matches_password;
+use crate::access::throttle::{Attempt, Throttle};
+use crate::logging::audit;
+use crate::services::pool::Pool;
+use hubbub_hub::Client;
+use hubbub_shared::refusal::{Code, Refusal};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Concurrent hashes, at most. Each takes 19 MiB.
+const MAX_THREADS: usize = 4;
+/// The delay before each suspect attempt, which caps a distributed attack at two guesses a second. A guess.
+const TARPIT_DELAY: Duration = Duration::from_millis(500);
+/// Bytes of a name or password that are queued. Longer than any valid one, so truncation cannot cause a match.
+const MAX_INPUT: usize = 2048;
+
+/// A verification in progress.
+pub(super) type Verification = Slow<Result<(), Refusal>>;
+
+/// The password verifier of one server.
+#[derive(Default)]
+pub struct Passwords {
+    throttle: Arc<Mutex<Throttle>>,
+    pool: Pool,
+    /// A single thread for attempts on accounts that are under a distributed attack.
+    tarpit: Pool,
+}
+
+impl Passwords {
+    /// Sets how many passwords are hashed concurrently, up to four.
+    pub fn set_max_threads(&self, threads: usize) {
+        self.pool.set_max_threads(threads.min(MAX_THREADS));
+    }
+
+    /// Starts to verify `password` against `hash`, and logs any failure. Returns `None` if it is cached as correct.
+    ///
+    /// Fails with `rate-limited` during a backoff, and with `too-many` if the queue is full.
+    pub(super) fn verify(
+        &self,
+        client: &Arc<Client>,
+        name: &str,
+        password: &str,
+        hash: Option<String>,
+    ) -> Result<Option<Verification>, Refusal> {
+        let [name, password] =
+            [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT)].to_owned());
+        let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
+        let (throttle, subject) = (self.throttle.clone(), client.clone());
+        let log = move |refusal: &Refusal| audit::login_failed(&subject, "password", Some(&name), refusal);
+        let wrong = || Refusal::new(Code::NotAllowed, "wrong name or password");
+
+        let cached = throttle.lock().begin(&attempt, Instant::now());
+        match cached.inspect_err(&log)? {
+            Some(true) => return Ok(None),
+            Some(false) => {
+                log(&wrong());
+                // Hash anyway: a quick refusal would reveal that the account exists.
+                let work = move || {
+                    std::hint::black_box(matches_password(&password, None));
+                    Err(wrong())
+                };
+                return Slow::start(&self.pool, client, work).map(Some);
+            }
+            None => {}
+        }
+
+        let is_suspect = throttle.lock().is_suspect(&attempt, Instant::now());
+        let verify = move || {
+            // Attempts ahead in the queue may have filled the cache or started a backoff.
+            if let Some(is_correct) = throttle.lock().begin(&attempt, Instant::now())? {
+                return is_correct.then_some(()).ok_or_else(wrong);
+            }
+            if is_suspect {
+                std::thread::sleep(TARPIT_DELAY);
+            }
+            let is_correct = matches_password(&password, hash.as_deref());
+            throttle.lock().finish(&attempt, is_correct, Instant::now())?;
+            is_correct.then_some(()).ok_or_else(wrong)
+        };
+        let pool = if is_suspect { &self.tarpit } else { &self.pool };
+        Slow::start(pool, client, move || verify().inspect_err(log)).map(Some)
+    }
+}

@@ -1,0 +1,240 @@
+//! One principal cannot exhaust a shared resource, directly or through a proxy.
+
+use hubbub_tests::brokers::Connect;
+use hubbub_tests::http::{ask_on, head};
+use hubbub_tests::{hub, wait, Client, Encoding, Hub, Socket};
+use serde_json::json;
+
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+/// A hub with two ordinary accounts, and their tokens.
+fn team(args: &[&str]) -> (Hub, [String; 2]) {
+    populate(hub::builder().args(args.iter().copied()).start())
+}
+
+fn populate(hub: Hub) -> (Hub, [String; 2]) {
+    let mut admin = hub.operator();
+    admin.ask("account add root role=admin battery-staple").ok();
+    admin.ask("deny everyone >").ok();
+    let tokens = ["eve", "bob"].map(|name| {
+        admin.ask(&format!("account add {name} can=read-write=>")).ok();
+        admin.ask(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned()
+    });
+    (hub, tokens)
+}
+
+fn succeeds(client: &mut Client, line: &str) -> bool {
+    client.ask(line).whole().get("error").is_none()
+}
+
+fn login(hub: &Hub, token: &str) -> Option<Client> {
+    let mut client = hub.client(Encoding::Json);
+    succeeds(&mut client, &format!("login {token}")).then_some(client)
+}
+
+fn bearer(token: &str) -> String {
+    format!("Authorization: Bearer {token}")
+}
+
+/// Opens a stream or download. `None` unless the status is 200.
+fn get(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
+    let mut socket = hub.socket();
+    socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n"));
+    head(&mut socket).starts_with("HTTP/1.1 200").then_some(socket)
+}
+
+#[test]
+fn an_account_gets_half_of_the_connections_unless_configured() {
+    for (limit, expected) in [("0", 18..=19), ("30", 30..=30)] {
+        let (hub, [eve, bob]) = team(&["--max-clients", "40", "--user-connections", limit]);
+        let mut held: Vec<_> = std::iter::from_fn(|| login(&hub, &eve)).collect();
+        assert!(expected.contains(&held.len()), "{}", held.len());
+        assert!(login(&hub, &bob).is_some());
+        held.pop();
+        wait::until("the lease to be released", || login(&hub, &eve));
+    }
+}
+
+#[test]
+fn unauthenticated_connections_are_evicted_on_every_port() {
+    let any = "127.0.0.1:0";
+    let (hub, [eve, _]) = team(&["--max-clients", "10", "--http", any, "--mqtt", any, "--nats", any]);
+    let mut member = login(&hub, &eve).unwrap();
+    for addr in [hub.addr(), hub.port("http"), hub.port("mqtt"), hub.port("nats")] {
+        let mut total = || member.ask("stats").json()["clients_total"].as_u64().unwrap();
+        let before = total();
+        let _held: Vec<_> = (0..30).map(|_| Socket::connect(addr)).collect();
+        wait::until("the flood to be accepted", || (total() >= before + 30).then_some(()));
+        hub.operator().ask("ping").ok();
+    }
+}
+
+#[test]
+fn a_ping_does_not_extend_the_login_timeout() {
+    let (hub, [eve, _]) = team(&["--idle-timeout", "2s"]);
+    let (mut member, mut anonymous) = (login(&hub, &eve).unwrap(), hub.client(Encoding::Json));
+    anonymous.ask("ping").ok();
+    anonymous.closed_with("timeout");
+    member.ask("ping").ok();
+}
+
+#[test]
+fn an_address_over_quota_can_only_log_in() {
+    let (hub, [eve, _]) = team(&["--user-connections", "2"]);
+    hub.operator().ask("allow everyone status read-write").ok();
+    let _held = [(); 2].map(|()| hub.stream("/status/json", &[]));
+    for line in ["subscribe status", "publish status hi"] {
+        assert_eq!(hub.client(Encoding::Json).ask(line).code(), "too-many");
+    }
+    assert_eq!(hub.http("POST /status", &[], "hi").status, 429);
+    assert_eq!(Connect::default().to(&hub).code, QUOTA_EXCEEDED);
+    login(&hub, &eve).unwrap().ask("subscribe status").ok();
+}
+
+#[test]
+fn visitors_behind_a_proxy_have_separate_quotas() {
+    let (hub, _) = team(&["--user-connections", "2", "--user-bytes", "10"]);
+    hub.operator().ask("allow everyone status read-write").ok();
+    let from = |addr: &str| format!("X-Forwarded-For: {addr}");
+    let stream = |n| get(&hub, "/status/json", &from(&format!("10.0.0.{n}, 2001:db8::{n}")));
+    let held: Vec<_> = (1..9).map_while(stream).collect();
+    assert_eq!(held.len(), 2, "neither a forged entry nor another address of the /64 helps");
+
+    // Idle connections in the proxy's pool count for no visitor.
+    let mut pool = [(); 4].map(|()| hub.socket());
+    for socket in &mut pool {
+        ask_on(socket, "POST /status", &[&from("192.0.2.1")], "x").ok();
+    }
+    let mut post = |addr| ask_on(&mut pool[0], "POST /status", &[&from(addr)], [b'x'; 9_000]).status;
+    assert_eq!(["192.0.2.1", "192.0.2.2", "192.0.2.1:4711"].map(&mut post), [200, 200, 429]);
+}
+
+#[test]
+fn only_trusted_proxies_set_the_address() {
+    for (trusted, banned) in [("none", None), ("127.0.0.1", Some(1)), ("127.0.0.1,10.0.0.0/8", Some(0))] {
+        let (hub, [eve, _]) = team(&["--trusted-proxy", trusted]);
+        let found = ["192.0.2.1", "10.0.0.1"].iter().position(|addr| {
+            hub.operator().ask(&format!("ban {addr}")).ok();
+            hub.http("POST /ops", &[&bearer(&eve), "X-Forwarded-For: 192.0.2.1, 10.0.0.1"], "x").status == 403
+        });
+        assert_eq!(found, banned, "{trusted}");
+    }
+}
+
+#[test]
+fn an_account_gets_half_of_the_filters() {
+    let (hub, [eve, bob]) = team(&[]);
+    let open = |token: &str, n: usize| get(&hub, &format!("/ops/json?title={n}"), &bearer(token));
+    let held: Vec<_> = (0..500).map_while(|n| open(&eve, n)).collect();
+    assert_eq!(held.len(), 250);
+    assert!(open(&eve, 0).is_some() && open(&bob, 999).is_some());
+}
+
+#[test]
+fn an_account_gets_half_of_the_channels() {
+    for verb in ["subscribe"] {
+        let (hub, [eve, bob]) = team(&["--max-channels", "40"]);
+        let mut clients = [(); 2].map(|()| login(&hub, &eve).unwrap());
+        assert_eq!((0..40).filter(|n| succeeds(&mut clients[n % 2], &format!("{verb} c{n}"))).count(), 20);
+        login(&hub, &bob).unwrap().ask(&format!("{verb} ops")).ok();
+    }
+}
+
+#[test]
+fn pending_requests_and_services_share_one_memory_quota() {
+    let (hub, [eve, bob]) = team(&["--max-memory", "64MiB"]);
+    let mut provider = login(&hub, &bob).unwrap();
+    provider.ask("serve slow").ok();
+    let mut held = Vec::new();
+    let is_refused = (0..50).any(|_| {
+        held.push(login(&hub, &eve).unwrap());
+        !(0..100).all(|n| succeeds(held.last_mut().unwrap(), &format!("serve s{n}")))
+    });
+    assert!(is_refused);
+    assert!(held[0].ask("request slow x").refusal().1.contains("quota"));
+    provider.ask("serve another").ok();
+}
+
+#[test]
+fn uploads_evict_only_the_uploaders_files() {
+    let (hub, [eve, bob]) = team(&["--files", "100KiB"]);
+    let put =
+        |token: &str, to: &str, size| hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0xff; size]);
+    let upload =
+        |token: &str| put(token, "ops", 20_000).ok()["attachment"]["url"].as_str().unwrap().to_owned();
+    let urls = [&bob, &eve, &eve, &eve, &eve, &eve, &eve, &bob].map(|token| upload(token));
+    assert_eq!((put(&eve, "ops", 90_000).status, put(&eve, "$inbox.a.b", 10).status), (413, 403));
+    let exists = urls.map(|url| get(&hub, &url[url.find("/file/").unwrap()..], "Accept: */*").is_some());
+    assert!(exists[0] && exists[7]);
+    assert_eq!(exists.iter().filter(|exists| **exists).count(), 4);
+}
+
+#[test]
+fn the_quota_of_retained_messages_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || hub::builder().data_dir(dir.path()).args(["--max-memory", "64MiB"]).start();
+    let (mut hub, [eve, bob]) = populate(start());
+    let retain = |hub: &Hub, token: &str, n: usize, size: usize| {
+        Connect { token, ..Connect::default() }.to(hub).publish(&format!("t{n}"), &"x".repeat(size), true)
+            < 0x80
+    };
+    assert_eq!((0..99).take_while(|n| retain(&hub, &eve, *n, 100_000)).count(), 37);
+    hub.terminate();
+    hub.wait_end();
+
+    let hub = start();
+    assert!(!retain(&hub, &eve, 100, 100_000) && retain(&hub, &eve, 0, 100_000));
+    assert!(retain(&hub, &eve, 0, 0) && retain(&hub, &eve, 100, 100_000));
+    assert!(retain(&hub, &bob, 101, 100_000));
+}
+
+#[test]
+fn offline_sessions_of_one_account_leave_room_for_others() {
+    let (hub, [eve, bob]) = team(&["--max-memory", "64MiB"]);
+    let connect = |token, id: &str| Connect { id, token, expiry_s: 255, ..Connect::default() }.to(&hub);
+    for (token, id, topic) in [(&*eve, "a", "noise"), (&eve, "b", "noise"), (&bob, "a", "alerts")] {
+        let mut client = connect(token, id);
+        client.subscribe(topic, 1);
+        client.leave();
+    }
+    let mut publisher = Connect { token: &hub.token(), ..Connect::default() }.to(&hub);
+    for topic in ["noise"; 40].into_iter().chain(["alerts"]) {
+        publisher.publish(topic, &"x".repeat(100_000), false);
+    }
+    assert!(connect(&bob, "a").take().starts_with("alerts"));
+}
+
+#[test]
+fn rate_limits_count_all_content() {
+    let large = "x".repeat(1_000);
+    let commands = [
+        json!({"op": "publish", "channel": "a", "data": 1, "headers": {"x": large}}),
+        json!({"op": "schedule", "channel": "a", "at": "1h", "data": large}),
+        json!({"op": "respond", "request_id": "1", "data": large}),
+        json!({"op": "create", "channel": "a", "topic": large}),
+    ];
+    for command in commands.map(Some).into_iter().chain([None]) {
+        let (hub, [eve, bob]) = team(&["--user-bytes", "10"]);
+        let mut client = login(&hub, &eve).unwrap();
+        match command {
+            Some(command) => drop(client.ask_object(command)),
+            None => drop(hub.http("PUT /a", &[&bearer(&eve)], [0xff; 9_000]).ok()),
+        }
+        assert_eq!(client.ask("publish a 1").code(), "rate-limited");
+        login(&hub, &bob).unwrap().ask("publish a 1").ok();
+    }
+}
+
+#[test]
+fn worker_time_is_shared_by_account_not_by_connection() {
+    let (hub, [eve, bob]) = team(&["--workers", "1"]);
+    let request = |n| json!({"op": "request", "service": "fibonacci", "data": n, "timeout_ms": 600_000});
+    let mut held: Vec<_> = (0..200).map(|_| login(&hub, &eve).unwrap()).collect();
+    let mut other = login(&hub, &bob).unwrap();
+    for client in &mut held {
+        client.say_object(request(1_000_000));
+    }
+    hub.client(Encoding::Json).ask("login root battery-staple").ok();
+    other.ask_object(request(100_000)).json();
+    assert!(hub.stat("requests_open") > 20);
+}

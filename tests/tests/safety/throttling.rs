@@ -1,0 +1,109 @@
+//! The login throttle stops guessing and nothing else, and the log is an audit trail.
+
+use hubbub_tests::brokers::{Connect, Nats};
+use hubbub_tests::{Client, Encoding, Hub};
+use serde_json::{json, Value};
+
+fn team() -> Hub {
+    let hub = Hub::with(["--nats", "127.0.0.1:0", "--log-format", "json", "--log-level", "info"]);
+    for line in ["account add ann role=admin battery-staple", "account add bob battery-staple"] {
+        hub.operator().ask(line).ok();
+    }
+    hub
+}
+
+/// Sends all logins before reading any reply. Returns the error codes, or `ok`.
+fn logins(hub: &Hub, credentials: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
+    let mut clients: Vec<Client> = Vec::new();
+    for credential in credentials {
+        let mut client = hub.client(Encoding::Json);
+        client.say(&format!("login {}", credential.as_ref()));
+        clients.push(client);
+    }
+    let code = |mut client: Client| {
+        client.reply("login").whole()["error"]["code"].as_str().unwrap_or("ok").to_owned()
+    };
+    clients.into_iter().map(code).collect()
+}
+
+fn events(hub: &Hub, message: &str) -> Vec<Value> {
+    let log = hub.log();
+    log.lines()
+        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        .filter(|it| it["msg"] == message)
+        .collect()
+}
+
+#[test]
+fn simultaneous_correct_logins_all_succeed() {
+    assert_eq!(logins(&team(), ["ann battery-staple", "bob battery-staple"].repeat(75)), ["ok"; 150]);
+}
+
+#[test]
+fn parallel_guesses_are_throttled_without_affecting_other_accounts() {
+    let hub = team();
+    let codes = logins(&hub, (0..100).map(|n| format!("ann guess-{n}")));
+    assert!(codes.iter().filter(|code| *code == "rate-limited").count() >= 90, "{codes:?}");
+    assert_eq!(logins(&hub, ["bob battery-staple"]), ["ok"]);
+}
+
+#[test]
+fn an_outdated_password_throttles_only_itself() {
+    let hub = team();
+    assert!(logins(&hub, ["ann outdated"; 40]).contains(&"rate-limited".to_owned()));
+    assert_eq!(logins(&hub, ["ann battery-staple", "bob battery-staple"]), ["ok"; 2]);
+}
+
+#[test]
+fn failed_logins_are_logged_on_every_protocol() {
+    let hub = team();
+    logins(&hub, ["ann secret-1", "tk_secret2 secret-3"]);
+    let forged = json!({"op": "login", "name": "x\nforged", "password": "secret-4"});
+    hub.client(Encoding::Json).ask_object(forged).code();
+    Connect { token: "secret-5", ..Connect::default() }.to(&hub);
+    Nats::to(&hub, "secret-6").lines(1);
+    hub.http("POST /a", &["Authorization: Bearer secret-7", "X-Forwarded-For: 192.0.2.7"], "");
+    hub.logged("192.0.2.7");
+
+    let failed = events(&hub, "login failed");
+    assert_eq!(failed.len(), 6, "{failed:?}");
+    assert!(failed.iter().any(|it| it["account"] == "ann" && it["addr"] == "127.0.0.1"));
+    for absent in ["secret-", "tk_secret", "forged", "client closed"] {
+        assert!(!hub.log().contains(absent), "{}", hub.log());
+    }
+}
+
+#[test]
+fn access_changes_are_logged_with_their_actor() {
+    let hub = team();
+    let [mut ann, _bob] = ["ann", "bob"].map(|name| {
+        let mut client = hub.client(Encoding::Json);
+        client.ask(&format!("login {name} battery-staple")).ok();
+        client
+    });
+    let token = ann.ask("token create bob").json()["token"].as_str().unwrap().to_owned();
+    for line in [
+        "allow bob ops read",
+        "kick bob",
+        "account change bob new-staple",
+        "account delete bob",
+        "ban 192.0.2.9",
+    ] {
+        ann.ask(line).ok();
+    }
+    hub.logged("ban/192.0.2.9");
+
+    let mut changes = events(&hub, "access changed");
+    changes.retain(|it| it["by"] == "ann" && it["addr"] == "127.0.0.1");
+    for change in [
+        "created for bob",
+        "set to read",
+        "kicked",
+        "changed, role User, new password",
+        "revoked for bob",
+        "deleted",
+    ] {
+        assert!(changes.iter().any(|it| it["change"] == change), "no {change} in {changes:?}");
+    }
+    assert!(![&*token, "staple", "argon2"].iter().any(|secret| hub.log().contains(secret)));
+}
