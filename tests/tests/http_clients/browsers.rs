@@ -71,6 +71,14 @@ fn a_message_cannot_break_or_drive_the_web_client() {
 }
 
 #[test]
+fn the_web_client_follows_logins_and_their_revocation() {
+    let hub = Hub::start();
+    let Some(mut chromium) = browser(&script("../web/sessions.py")) else { return };
+    chromium.args([url(&hub, ""), hub.token()]);
+    assert_eq!(lines(Program::start(chromium)).len(), 5);
+}
+
+#[test]
 fn a_new_member_chooses_a_channel_and_changes_the_password() {
     let (hub, _) = with_accounts();
     hub.operator().ask("create ops Release day").ok();
