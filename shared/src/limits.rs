@@ -83,8 +83,8 @@ pub const MAX_JOB_TIME: Duration = Duration::from_secs(86_400);
 pub const MAX_KEPT_CHANNELS: usize = 100_000;
 /// Channels that one client may create; over it: `too-many`. A guess. Operators may create any number.
 pub const MAX_CREATED_CHANNELS: usize = 1_000;
-/// The same for all clients at one address, together, as long as the channels are there. A guess: a tenth of all.
-pub const MAX_CREATED_BY_ADDRESS: usize = 10_000;
+/// Existing channels that one account or anonymous address has created; over it: `too-many`. A guess: a tenth of all.
+pub const MAX_CREATED_PER_TENANT: usize = 10_000;
 /// Deleted channels that servers remember, so that one that was away does not bring them back. A guess; the oldest are
 /// forgotten.
 pub const MAX_DELETED_CHANNELS: usize = 10_000;
@@ -106,8 +106,8 @@ pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
 /// Bytes of messages that a server keeps to publish later, where each counts 256 more; over it: `too-many`. A guess:
 /// 200,000 short ones.
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
-/// The same for all clients at one address, together. A guess: an eighth of all.
-pub const MAX_SCHEDULED_BY_ADDRESS: usize = 8 << 20;
+/// Bytes of the schedules of one account or anonymous address; over it: `too-many`. A guess: an eighth of all.
+pub const MAX_SCHEDULED_PER_TENANT: usize = 8 << 20;
 /// Bytes of retained messages and stored sessions together, or an eighth of the memory limit if that is less; over it:
 /// `too-many`. A guess: every server has all of them in memory.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;

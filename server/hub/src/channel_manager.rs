@@ -418,8 +418,10 @@ impl ChannelManager {
     ) -> Result<bool, Refusal> {
         let mut channel = self.open(name, now)?;
         let mut kept = self.kept.lock();
+        let mut reservation = None;
         if channel.kept().is_none() {
-            kept.has_room(creator)?;
+            kept.check_capacity()?;
+            reservation = creator.map(|creator| kept.reserve(&channel.name, creator)).transpose()?;
             if !memory::may_hold(0) {
                 return Err(memory::refusal());
             }
@@ -431,7 +433,7 @@ impl ChannelManager {
             }
         };
         if is_new {
-            kept.add(&channel.name, creator);
+            kept.add(&channel.name, reservation);
         }
         drop(kept);
         self.history.note_changed(&channel);

@@ -4,8 +4,9 @@
 use crate::client::Owner;
 use crate::memory;
 use crate::principal::Principal;
+use crate::quota::{exceeded, network, Tenant};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BY_ADDRESS};
+use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_PER_TENANT};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use std::collections::btree_map::Entry;
@@ -60,7 +61,7 @@ impl Scheduled {
     fn owner(&self) -> Option<Owner> {
         match self.principal.as_ref().and_then(Principal::account) {
             Some(account) => Some(Owner::Account(account.name.as_ref().into())),
-            None => self.ip.map(|ip| Owner::new(None, ip)),
+            None => self.ip.map(|ip| Owner::new(None, network(ip))),
         }
     }
 
@@ -88,20 +89,25 @@ pub struct Schedules {
 }
 
 impl Schedules {
-    /// Sets room aside for one that a client sends, if there is any. Then either [`Self::add`] or [`Self::release`] it.
-    pub fn reserve(&mut self, new: &Scheduled) -> Result<(), Refusal> {
+    /// Reserves room for a new schedule of `tenant`. Then either [`Self::add`] or [`Self::release`] it.
+    ///
+    /// Fails with `too-many` if that exceeds the tenant's quota or the server's capacity.
+    pub fn reserve(&mut self, new: &Scheduled, tenant: Tenant) -> Result<(), Refusal> {
         let too_many = |message: String| Err(Refusal::new(Code::TooMany, message));
         let bytes = new.bytes();
         let used = new.owner().and_then(|owner| self.by_owner.get(&owner).copied()).unwrap_or_default();
-        if used + bytes > MAX_SCHEDULED_BY_ADDRESS {
+        if used + bytes > MAX_SCHEDULED_PER_TENANT {
             return too_many(format!(
-                "one account or address may schedule {MAX_SCHEDULED_BY_ADDRESS} bytes; cancel some first, or wait"
+                "one account or address may schedule {MAX_SCHEDULED_PER_TENANT} bytes; cancel some first, or wait"
             ));
         }
         if self.bytes + bytes > MAX_SCHEDULED_BYTES {
             return too_many(format!(
                 "this server keeps {MAX_SCHEDULED_BYTES} bytes of schedules, and is full"
             ));
+        }
+        if !tenant.may_hold(used + bytes, self.bytes, MAX_SCHEDULED_BYTES) {
+            return Err(exceeded("schedules"));
         }
         if !memory::may_hold(used + bytes) {
             return Err(memory::refusal());
@@ -184,6 +190,7 @@ impl Schedules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quota::Tier;
 
     fn one(place: u64, due_ms: i64, payload: &str) -> Arc<Scheduled> {
         Arc::new(Scheduled {
@@ -219,17 +226,33 @@ mod tests {
     #[test]
     fn an_address_has_a_share_of_the_room() {
         let mut all = Schedules::default();
-        let long = "x".repeat(MAX_SCHEDULED_BY_ADDRESS / 4);
-        let taken = (1..).map(|place| one(place, 1, &long)).take_while(|new| all.reserve(new).is_ok());
+        let long = "x".repeat(MAX_SCHEDULED_PER_TENANT / 4);
+        let taken = (1..)
+            .map(|place| one(place, 1, &long))
+            .take_while(|new| all.reserve(new, Tenant::default()).is_ok());
         let taken: Vec<_> = taken.collect();
         assert_eq!(taken.len(), 3);
         // Nothing is published before it was added.
         assert_eq!(all.next_due(), None);
         all.add(taken[0].clone());
         assert!(all.remove(taken[0].id).is_some());
-        assert!(all.reserve(&one(9, 1, &long)).is_ok());
-        assert!(all.reserve(&one(10, 1, &long)).is_err());
+        assert!(all.reserve(&one(9, 1, &long), Tenant::default()).is_ok());
+        assert!(all.reserve(&one(10, 1, &long), Tenant::default()).is_err());
         all.release(&taken[1]);
-        assert!(all.reserve(&one(10, 1, &long)).is_ok());
+        assert!(all.reserve(&one(10, 1, &long), Tenant::default()).is_ok());
+    }
+
+    #[test]
+    fn many_addresses_leave_room_for_accounts() {
+        let mut all = Schedules::default();
+        let payload = "x".repeat(1 << 20);
+        let mut reserve = |host: u8, tier| {
+            let new = Scheduled { ip: Some([10, 0, 0, host].into()), ..(*one(1, 1, &payload)).clone() };
+            all.reserve(&new, Tenant { id: host.into(), tier }).is_ok()
+        };
+        for host in 1..100 {
+            while reserve(host, Tier::Anonymous) {}
+        }
+        assert!(reserve(100, Tier::Account));
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
 /// The caller, if the channels that it creates count towards its limits.
 fn creator(caller: &Caller, server: &Server, is_owner: bool) -> Option<Creator> {
     let client = caller.client.as_ref().filter(|_| !server.access.is_admin(caller.login.as_deref()))?;
-    Some(Creator { client: client.key, ip: client.ip(), is_owner })
+    Some(Creator { client: client.key, quota: client.quota()?, is_owner })
 }
 
 /// Refuses to `what` a channel of the hub.

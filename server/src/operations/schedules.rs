@@ -63,7 +63,8 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
         reply,
         ip: Some(client.ip()),
     });
-    server.hub.schedules.lock().reserve(&new)?;
+    let tenant = client.tenant();
+    server.hub.schedules.lock().reserve(&new, tenant)?;
     let (id, at) = (new.id, Stamp::of(due_ms).to_string());
     if server.services.archive.get().is_none() {
         server.hub.schedules.lock().add(new);

@@ -132,7 +132,7 @@ fn an_account_gets_half_of_the_filters() {
 
 #[test]
 fn an_account_gets_half_of_the_channels() {
-    for verb in ["subscribe"] {
+    for verb in ["subscribe", "create"] {
         let (hub, [eve, bob]) = team(&["--max-channels", "40"]);
         let mut clients = [(); 2].map(|()| login(&hub, &eve).unwrap());
         assert_eq!((0..40).filter(|n| succeeds(&mut clients[n % 2], &format!("{verb} c{n}"))).count(), 20);
