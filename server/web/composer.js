@@ -250,7 +250,7 @@ export class Composer {
       const waiting = app.state.say(talk, file.name, undefined, Date.now());
       app.refresh();
       try {
-        const attachment = await app.store(file);
+        const attachment = await app.store(talk, file);
         const isPerson = kind(talk.key) === "person"; // messages to people have no headers
         const data = isPerson ? `${text} ${attachment.url}`.trim() : (!n && text) || file.name;
         app.say(talk, { data, headers: isPerson ? undefined : { ...headers, attachment: JSON.stringify(attachment) } });

@@ -490,10 +490,11 @@ class App {
     this.refresh();
   }
 
-  /** Gives a file to the hub and returns where it is. It goes to an inbox that nobody reads; the message follows by itself. */
-  async store(file) {
+  /** Uploads a file for a conversation, and returns its attachment. The caller then sends the message. */
+  async store(talk, file) {
+    const subject = kind(talk.key) === "person" ? `person:${title(talk.key).split("@")[0]}` : title(talk.key);
     const headers = this.login.token ? { Authorization: `Bearer ${this.login.token}` } : {};
-    const address = `/$inbox.${this.me.client_id}.file?${new URLSearchParams({ filename: file.name })}`;
+    const address = `/v1/file?${new URLSearchParams({ for: subject, filename: file.name })}`;
     const answer = await fetch(address, { method: "PUT", headers, body: file }).catch(() => null);
     const { attachment, error } = (await answer?.json().catch(() => null)) ?? {};
     if (!attachment) throw new Error(error ?? "the hub cannot be reached");

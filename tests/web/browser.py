@@ -187,6 +187,27 @@ def a_direct_message_is_counted_until_it_is_read(ann, bob):
 
 
 @step
+def files_reach_channels_and_people(ann, bob):
+    def attach(name):
+        with ann.page.expect_file_chooser() as chooser:
+            ann.page.locator(".attach:visible").click()
+        chooser.value.set_files({"name": name, "mimeType": "text/plain", "buffer": name.encode()})
+
+    def download():
+        link = bob.messages.locator("a[href*='/file/']").last
+        return bob.page.request.get(link.evaluate("(a) => a.href")).text()
+
+    attach("notes.txt")
+    assert download() == "notes.txt"
+    ann.goes("bob")
+    bob.goes("ann")
+    attach("private.txt")
+    assert download() == "private.txt"
+    for person in (ann, bob):
+        person.goes(CHANNEL)
+
+
+@step
 def a_reload_keeps_messages_and_what_was_typed(ann, bob):
     bob.box.fill("not yet sent")
     bob.page.reload()

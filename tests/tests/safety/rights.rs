@@ -190,3 +190,20 @@ fn a_subscriber_cannot_intercept_nats_requests_to_a_service() {
     assert_eq!(operator.event().get("data"), "secret");
     eve.nothing_more();
 }
+
+#[test]
+fn an_upload_needs_write_access_to_its_destination() {
+    let hub = Hub::start();
+    let token = account(&mut with_admin(&hub), "bob", "read=>,write=ops,write=person:ann");
+    let authorization = format!("Authorization: Bearer {token}");
+    let upload = |query: &str| hub.http(&format!("PUT /v1/file{query}"), &[&authorization], "report");
+
+    for query in ["?for=ops", "?for=person:ann"] {
+        assert_eq!(upload(query).ok()["attachment"]["size"], 6);
+    }
+    for query in ["?for=dev", "?for=>", "?for=person:zoe", "?for=$inbox.a.b", "?for=%23$inbox.a.b"] {
+        assert_eq!(upload(query).status, 403, "{query}");
+    }
+    assert_eq!(["", "?for=service:echo"].map(|query| upload(query).status), [400, 400]);
+    assert_eq!(hub.http("PUT /v1/file?for=ops", &[], "report").status, 403);
+}

@@ -137,7 +137,8 @@ impl Http {
         }
         origin::check_get_publish(&request, is_known)?;
         let limits = site.server.limits_of(&self.caller);
-        let takes_files = site.files.is_some() && ntfy::publication::may_be_file(&request);
+        let takes_files =
+            site.files.is_some() && (request.is_upload() || ntfy::publication::may_be_file(&request));
         // Strangers have other limits.
         let is_trusted = std::ptr::eq(limits, &site.server.hub.limits);
         let max = if takes_files && is_trusted { limits.max_frame.max(MAX_FILE) } else { limits.max_frame };

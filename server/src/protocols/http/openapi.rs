@@ -11,6 +11,7 @@ pub fn describe(hub: &str) -> Value {
     let mut paths: Map<String, Value> =
         offered().map(|verb| (format!("/v1/{}", verb.name), path(verb))).collect();
     paths.insert("/{channel}".into(), json!({"put": publishing(), "parameters": [channel()]}));
+    paths.insert("/v1/file".into(), json!({"put": upload()}));
     for kind in &KINDS {
         paths.insert(
             format!("/{{channel}}/{}", kind.name),
@@ -97,6 +98,20 @@ fn publishing() -> Value {
         ],
         "requestBody": {"content": {"text/plain": {"schema": {"type": "string"}}}},
         "responses": responses("The message as subscribers get it.", "application/json"),
+    })
+}
+
+fn upload() -> Value {
+    json!({
+        "operationId": "upload",
+        "summary": "store a file without publishing a message",
+        "parameters": [
+            {"name": "for", "in": "query", "required": true, "schema": {"type": "string"},
+             "description": "The channel, or person:NAME, that it will be sent to."},
+            {"name": "filename", "in": "query", "schema": {"type": "string"}},
+        ],
+        "requestBody": {"content": {"application/octet-stream": {}}},
+        "responses": responses("The stored file, under the key attachment.", "application/json"),
     })
 }
 

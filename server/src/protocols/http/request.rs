@@ -116,6 +116,11 @@ impl<'a> Request<'a> {
         self.header("upgrade").is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
     }
 
+    /// Whether it is `PUT /v1/file`, which stores a file without publishing a message.
+    pub fn is_upload(&self) -> bool {
+        self.method == "PUT" && self.path[..] == ["v1", "file"]
+    }
+
     /// A header as it was sent, if it is ASCII.
     pub fn header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;

@@ -14,12 +14,13 @@ use super::response::{self, push_json, Response, TEXT};
 use super::{metrics, openapi, web, Answered, Http, Site};
 use crate::operations::{self, Call, Outcome, Slow};
 use hubbub_hub::Batch;
-use hubbub_shared::access::{Kind, Right};
+use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_hubs_own};
 use hubbub_shared::notification::Attachment;
+use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::Reply;
 use hubbub_shared::Op;
 use serde_json::json;
@@ -32,6 +33,7 @@ impl Http {
         let server = &self.site.server;
         let part = |at: usize| request.path.get(at).map(|part| &**part);
         match (request.method, part(0), part(1)) {
+            _ if request.is_upload() => self.authorize_upload(request)?,
             // Commands and the Matrix gateway name their channel in the body.
             (_, Some("v1"), _) => {}
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
@@ -46,6 +48,26 @@ impl Http {
                 )?;
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller may write to the channel or person that an upload is for.
+    fn authorize_upload(&self, request: &Request<'_>) -> Answered {
+        let usage = || Refusal::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
+        let Subject { kind, pattern } = request.in_query(&["for"]).ok_or_else(usage)?.parse()?;
+        if kind == Kind::Service {
+            return Err(usage().into());
+        }
+        self.authorize_file(kind, &pattern)
+    }
+
+    /// Checks that the caller may store a file for a channel or a person.
+    fn authorize_file(&self, kind: Kind, name: &str) -> Answered {
+        self.caller.may(Right::Write, kind, name, &self.site.server.access)?;
+        // Replying to an inbox needs no write permission, so it must not store anything.
+        if is_hubs_own(name) {
+            return Err(Problem::new(40301, "files cannot be sent to inboxes; publish to a channel"));
         }
         Ok(())
     }
@@ -134,6 +156,13 @@ impl Http {
                 let arguments = account::token(&self.caller, &body)?;
                 self.run(verb(Op::Token), request, arguments.as_bytes(), batch)
             }
+            _ if request.is_upload() => {
+                let name = request.parameter(publication::names("filename")).unwrap_or_default();
+                if let Some(attachment) = self.store_file(&name, &body, 0, request, batch)? {
+                    batch.write(&self.client, 0, |out| push_json(&json!({"attachment": attachment}), out));
+                }
+                Ok(())
+            }
             (_, ["v1", name]) => self.run(commands::find(name)?, request, &body, batch),
             (_, ["v1", ..]) => Err(Problem::new(40401, "there is no such page")),
             ("GET", ["file", name]) => {
@@ -207,15 +236,11 @@ impl Http {
         let Publication { channel, text, mut headers, at, cancels, file, reply } = publication;
         let is_prepaid = file.is_some();
         if let Some((name, bytes)) = file {
-            // Replying to an inbox needs no write permission, so it must not store anything.
-            if is_hubs_own(server.authorize(&self.caller, &channel, batch.now)?.name()) {
-                return Err(Problem::new(40301, "files cannot be sent to inboxes; publish to a channel"));
-            }
-            if self.upload.is_none() {
-                let size = || bytes.len() + name.len() + text.len() + json!(headers).to_string().len();
-                self.caller.spend(1, size, batch.now)?;
-            }
-            let Some(kept) = self.keep(&name, &bytes, request)? else { return Ok(()) };
+            self.authorize_file(Kind::Channel, server.authorize(&self.caller, &channel, batch.now)?.name())?;
+            let message_bytes = text.len() + json!(headers).to_string().len();
+            let Some(kept) = self.store_file(&name, &bytes, message_bytes, request, batch)? else {
+                return Ok(());
+            };
             headers.insert("attachment".to_owned(), serde_json::to_string(&kept).unwrap_or_default().into());
         }
         let headers = (!headers.is_empty()).then(|| serde_json::to_string(&headers).unwrap_or_default());
@@ -265,12 +290,16 @@ impl Http {
         format!("{scheme}://{}", request.header("host").unwrap_or_default())
     }
 
-    /// Keeps a file. `None` while it is being written.
-    fn keep(
+    /// Charges a file and the `message_bytes` that accompany it to the caller's rate limit, and stores the file.
+    ///
+    /// Returns `None` while it is being written. The connection then handles the same request again.
+    fn store_file(
         &mut self,
         name: &str,
         bytes: &[u8],
+        message_bytes: usize,
         request: &Request<'_>,
+        batch: &Batch,
     ) -> Result<Option<Attachment>, Problem> {
         let Site { server, files, .. } = &*self.site;
         let files = files.clone().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
@@ -284,6 +313,7 @@ impl Http {
             };
         }
         files.check(bytes.len())?;
+        self.caller.spend(1, || name.len() + bytes.len() + message_bytes, batch.now)?;
         let (url, owner) = (self.url(request), self.client.tenant());
         let (name, bytes) = (name.to_owned(), bytes.to_owned());
         self.upload = Some(Slow::start(&server.services.pool, &self.client, move || {
