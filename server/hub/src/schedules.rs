@@ -33,7 +33,7 @@ pub struct Scheduled {
     pub channel: String,
     /// Who publishes it.
     pub from: String,
-    /// The principal that scheduled it. Version 0.2 did not record one.
+    /// The principal that scheduled it. `None` for schedules that predate this field.
     pub principal: Option<Principal>,
     /// The payload, as it was written.
     pub payload: String,

@@ -93,7 +93,7 @@ impl Access {
         Some((account.password.clone()?, account.password_principal()))
     }
 
-    /// Returns the principal of a schedule. Version 0.2 stored only the sender's name: such a schedule belongs to the
+    /// Returns the principal of a schedule. Older rows have only the sender's name: such a schedule belongs to the
     /// account that had the name then, or else to the operator.
     pub fn schedule_owner(&self, stored: Option<&Principal>, sender: &str) -> Principal {
         match stored {

@@ -73,7 +73,7 @@ pub struct Token {
     /// The [`AccountId::serial`] of its account.
     #[serde(default)]
     pub serial: u64,
-    /// The principal that created it. Version 0.2 did not record one.
+    /// The principal that created it. `None` for tokens that predate this field.
     #[serde(default)]
     pub issued_by: Option<Principal>,
     /// Whether it was a login session that has ended. It no longer authenticates, but its schedules, and the tokens

@@ -1,4 +1,4 @@
-//! Logging in: with a password, which is checked by the worker pool, with a token, or with a certificate.
+//! Logging in: with a password, which [`super::passwords`] verifies, with a token, or with a certificate.
 
 use super::context::{default_name, in_parts, Call, Caller, Outcome, Result, Server};
 use super::passwords::Verification;

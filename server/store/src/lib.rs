@@ -134,7 +134,7 @@ pub struct Schedule<'a> {
     pub channel: &'a str,
     /// Who publishes it.
     pub from: &'a str,
-    /// The principal that scheduled it, as JSON. It is `null` in rows written by version 0.2.
+    /// The principal that scheduled it, as JSON. It is `null` in rows that predate the column.
     pub principal: &'a str,
     /// The payload.
     pub payload: Payload<'a>,

@@ -82,7 +82,7 @@ pub struct Record {
     pub will: Option<Box<Will>>,
 }
 
-/// Deserializes a principal, or the account name and token id that version 0.2 stored.
+/// Deserializes a principal, or the account name and token id of an older record.
 fn principal<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Principal, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
