@@ -15,7 +15,7 @@ use crate::since::Since;
 use crate::terms::Member;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{is_for_replies, Pattern};
+use hubbub_shared::names::{is_inbox, Pattern};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -260,7 +260,7 @@ impl Routes {
                 self.counts += origins.len() - before;
                 match seen {
                     Seen::Again => continue,
-                    Seen::After(missed) if self.find_gaps && !is_for_replies(&message.channel) => {
+                    Seen::After(missed) if self.find_gaps && !is_inbox(&message.channel) => {
                         let gap = gap_before(&message, missed);
                         push_gap(&target.queue, gap.clone());
                         first_gap.get_or_insert(gap);

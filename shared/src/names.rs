@@ -146,7 +146,7 @@ pub fn is_hubs_own(channel: &str) -> bool {
 }
 
 /// Whether a channel is where the libraries of NATS expect replies. Each reply has another one, so they are not counted.
-pub fn is_for_replies(channel: &str) -> bool {
+fn is_for_replies(channel: &str) -> bool {
     channel.starts_with("_INBOX.")
 }
 

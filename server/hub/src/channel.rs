@@ -48,6 +48,8 @@ pub struct Channel {
     base: u64,
     /// Messages of earlier runs of the server.
     earlier: u64,
+    /// The key of its queue in [`crate::eviction::IdleChannels`].
+    pub(crate) opener: u64,
     /// Its turn among the channels that may be removed; 0 if it is not one of them. The channel manager sets it.
     pub idle_turn: AtomicU64,
     /// The same for the channels that have a past of their own. The history sets it.
@@ -148,6 +150,7 @@ impl Channel {
             created_ms,
             base,
             earlier,
+            opener: 0,
             idle_turn: AtomicU64::new(0),
             past_turn: AtomicU64::new(0),
             is_queued: AtomicBool::new(false),

@@ -4,19 +4,21 @@
 use crate::batch::Batch;
 use crate::channel::{Channel, Dead, Topic};
 use crate::client::{Client, Subscription};
+use crate::eviction::IdleChannels;
 use crate::feed::Feed;
-use crate::history::{History, Turns};
+use crate::history::History;
 use crate::interest::InterestLog;
 use crate::kept::{Creator, Kept};
 use crate::matcher::{Matcher, PatternNode};
 use crate::memory;
 use crate::message::{Item, Published, Publisher, Run, Wanted};
 use crate::order::{End, Order};
+use crate::quota::Tenant;
 use crate::remote::{self, Remote, RemoteShares, Share};
 use crate::time::Now;
 use dashmap::DashMap;
 use hubbub_shared::limits::{Limits, MAX_GROUPS};
-use hubbub_shared::names::{channel_str, is_dead, is_for_replies, is_hubs_own, is_inbox, Pattern};
+use hubbub_shared::names::{channel_str, is_dead, is_hubs_own, is_inbox, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::borrow::Cow;
@@ -91,7 +93,7 @@ pub struct ChannelManager {
     /// The same in alphabetical order, for lists.
     in_order: Mutex<BTreeMap<Arc<str>, Arc<Channel>>>,
     /// Those that may be removed when there are too many: not kept, and without subscribers.
-    idle: Mutex<Turns>,
+    idle: Mutex<IdleChannels>,
     /// What was published.
     pub history: History,
     /// The order of durable channels, if all servers share a database.
@@ -115,7 +117,7 @@ impl ChannelManager {
             by_name: DashMap::default(),
             matcher: Matcher::default(),
             in_order: Mutex::default(),
-            idle: Turns::new(|channel| &channel.idle_turn),
+            idle: Mutex::default(),
             history: History::new(limits),
             order: Order::default(),
             last_seq: AtomicU64::new(0),
@@ -135,11 +137,16 @@ impl ChannelManager {
 
     /// The channel with this name. It is created if it does not exist.
     pub fn open(&self, name: &str, now: Now) -> Result<Arc<Channel>, Refusal> {
+        self.open_as(name, || IdleChannels::key(Tenant::default()), now)
+    }
+
+    /// Returns the channel with this name. If it is new, `opener` supplies the key of its eviction queue.
+    fn open_as(&self, name: &str, opener: impl FnOnce() -> u64, now: Now) -> Result<Arc<Channel>, Refusal> {
         // An existing channel has a valid name, so only new names are checked.
         if let Some(channel) = self.find(name) {
             return Ok(channel);
         }
-        let name = channel_str(name)?;
+        let (name, opener) = (channel_str(name)?, opener());
         if memory::is_short() && !self.make_room() && memory::is_full() {
             return Err(memory::refusal());
         }
@@ -160,7 +167,8 @@ impl ChannelManager {
             let base = self.last_seq(&name).load(Ordering::Acquire);
             let has_rule = self.history.rule(&name).is_some();
             let is_on_disk = self.history.is_saved();
-            let channel = Channel::new(name, now.unix_ms, base, 0, is_on_disk, has_rule);
+            let mut channel = Channel::new(name, now.unix_ms, base, 0, is_on_disk, has_rule);
+            channel.opener = opener;
             channel.set_remote(remote);
             self.order.start_of(&channel.name, now.unix_ms).into_iter().for_each(|end| channel.begin_at(end));
             Arc::new(channel)
@@ -182,15 +190,23 @@ impl ChannelManager {
         Ok(channel)
     }
 
-    /// The same for somebody who is about to publish so many messages. A channel below `_INBOX` is not added to the
-    /// others for that: each reply has another one.
-    pub fn open_for(&self, name: &str, messages: usize, now: Now) -> Result<Arc<Channel>, Refusal> {
-        if !is_for_replies(name) || self.by_name.contains_key(name) {
-            return self.open(name, now);
+    /// Returns the channel to which `tenant` is about to publish so many messages, and creates it if necessary.
+    ///
+    /// An inbox without subscribers is not registered: each reply has another one, and readers may publish to them.
+    pub fn open_for(
+        &self,
+        name: &str,
+        messages: usize,
+        tenant: impl FnOnce() -> Tenant,
+        now: Now,
+    ) -> Result<Arc<Channel>, Refusal> {
+        let bare = name.strip_prefix('#').unwrap_or(name);
+        if !is_inbox(bare) || self.by_name.contains_key(bare) {
+            return self.open_as(name, || IdleChannels::key(tenant()), now);
         }
         let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
         let channel = Channel::passing(channel_str(name)?.into(), now.unix_ms, base);
-        if let Some(shares) = self.remote.get(name) {
+        if let Some(shares) = self.remote.get(bare) {
             channel.set_remote(shares.clone());
         }
         Ok(Arc::new(channel))
@@ -278,7 +294,7 @@ impl ChannelManager {
 
     /// Queues a run from another server to the subscribers here. Returns how many there are.
     pub fn deliver(&self, run: &Run<'_>, wanted: Wanted<'_>, batch: &mut Batch) -> Result<u64, Refusal> {
-        let mut channel = self.open_for(run.channel, 0, batch.now)?;
+        let mut channel = self.open_for(run.channel, 0, Tenant::default, batch.now)?;
         loop {
             let delivered = match run.is_ordered {
                 true => channel.deliver_in_order(run, wanted, &self.matcher, &self.order, batch),
@@ -416,7 +432,8 @@ impl ChannelManager {
         creator: Option<Creator>,
         now: Now,
     ) -> Result<bool, Refusal> {
-        let mut channel = self.open(name, now)?;
+        let tenant = creator.as_ref().map(|creator| creator.quota.tenant).unwrap_or_default();
+        let mut channel = self.open_as(name, || IdleChannels::key(tenant), now)?;
         let mut kept = self.kept.lock();
         let mut reservation = None;
         if channel.kept().is_none() {
@@ -537,7 +554,8 @@ impl ChannelManager {
         let new = Subscription { leases: client.lease_subscription(&new, SUBSCRIPTION_BYTES)?, ..new };
         // Open the channel before taking the client's lock, because that may have to make room.
         let literal = pattern.to_channel();
-        let mut channel = literal.as_ref().map(|name| self.open(name.as_str(), now)).transpose()?;
+        let opener = || IdleChannels::key(client.tenant());
+        let mut channel = literal.map(|name| self.open_as(name.as_str(), opener, now)).transpose()?;
         let mut failed = None;
         let entered = client.subscribe(new, max, |old, new| {
             match old {
@@ -644,7 +662,7 @@ impl ChannelManager {
 
     fn reopen(&self, dead: &Arc<Channel>, now: Now) -> Result<Arc<Channel>, Refusal> {
         self.remove(dead);
-        self.open(&dead.name, now)
+        self.open_as(&dead.name, || dead.opener, now)
     }
 
     /// Notes whether a channel may be removed, after a change.
@@ -653,11 +671,11 @@ impl ChannelManager {
         idle.set(channel, channel.is_idle());
     }
 
-    /// Removes the channel that was unused for the longest time. Returns whether there was one.
+    /// Evicts an idle channel. Returns whether there was one.
     fn make_room(&self) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();
-            let Some(channel) = idle.take_first() else { return false };
+            let Some(channel) = idle.pop() else { return false };
             match channel.retire(step >= MAX_STEPS, self.last_seq(&channel.name)) {
                 Some(freed) => {
                     drop(idle);

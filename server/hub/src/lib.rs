@@ -13,6 +13,7 @@ mod channel_manager;
 mod client;
 mod client_manager;
 mod counters;
+mod eviction;
 mod fan_out;
 mod feed;
 pub mod format;

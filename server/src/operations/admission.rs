@@ -3,12 +3,12 @@
 //! A connection's account is unknown until it logs in, so an anonymous connection is never refused outright. If it has no
 //! rights, or its address is over quota, it is *provisional*: it may log in, but times out and may be evicted.
 
-use super::context::{Result, Server};
+use super::context::{Caller, Result, Server};
 use hubbub_hub::quota::{self, network, Admission, Lease, Resource, Tenant, Tier};
 use hubbub_hub::{Batch, Client, Farewell, Login, Principal};
 use hubbub_shared::refusal::{Code, Refusal};
 use sha2::{Digest, Sha256};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -121,6 +121,14 @@ impl Server {
             Farewell::Sent(Refusal::new(Code::Timeout, format!("log in within {timeout_s} s of connecting")))
         };
         self.hub.close(client, farewell, batch);
+    }
+
+    /// Returns the tenant that a caller is charged as, also for deferred work without a connection.
+    pub(super) fn tenant_of(&self, caller: &Caller) -> Tenant {
+        match &caller.client {
+            Some(client) => client.tenant(),
+            None => self.tenant(caller.login.as_deref(), Ipv4Addr::UNSPECIFIED.into()),
+        }
     }
 
     fn tenant(&self, login: Option<&Login>, addr: IpAddr) -> Tenant {

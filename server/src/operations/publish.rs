@@ -74,7 +74,7 @@ impl Server {
             return Err(refusal);
         }
         self.require_admitted(caller.client.as_ref())?;
-        Ok(Grant { channel: self.hub.channels.open_for(name, 0, now)?, stamp })
+        Ok(Grant { channel: self.hub.channels.open_for(name, 0, || self.tenant_of(caller), now)?, stamp })
     }
 
     /// The same for an existing channel, given its exact name. `None` if there is none, or the caller may not
@@ -213,7 +213,8 @@ impl Server {
         }
         if grant.channel.is_special() {
             // It may have been removed, and made again as a durable one.
-            let channel = self.hub.channels.open_for(grant.name(), items.len(), batch.now)?;
+            let tenant = || self.tenant_of(caller);
+            let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
             if channel.is_durable() {
                 let run =
                     Durable::new(&self.hub, &channel, &publisher, &caller.name, items, acks(), batch.stamp);

@@ -114,7 +114,7 @@ impl History {
             log: Mutex::new(Log::new(limits.history_total_bytes - past_bytes)),
             keep: Keep { messages: limits.history_messages, bytes: limits.history_bytes },
             max_bytes: isize::try_from(past_bytes).unwrap_or(isize::MAX),
-            with_past: Turns::new(|channel| &channel.past_turn),
+            with_past: Mutex::new(Turns::new(|channel| &channel.past_turn)),
             past_bytes: AtomicIsize::new(0),
             last_place: AtomicU64::new(0),
             server: AtomicU32::new(fastrand::u32(..=u32::from(u16::MAX))),

@@ -1,8 +1,7 @@
 //! Which channels make room first when there are too many, or too much history. Used only by
-//! [`crate::channel_manager`] and [`super`].
+//! [`crate::eviction`] and [`super`].
 
 use crate::channel::Channel;
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -18,8 +17,8 @@ pub struct Turns {
 
 impl Turns {
     /// No channels.
-    pub fn new(turn_of: fn(&Channel) -> &AtomicU64) -> Mutex<Turns> {
-        Mutex::new(Turns { by_turn: BTreeMap::new(), last_turn: 0, turn_of })
+    pub fn new(turn_of: fn(&Channel) -> &AtomicU64) -> Turns {
+        Turns { by_turn: BTreeMap::new(), last_turn: 0, turn_of }
     }
 
     /// Puts a channel at the end, or takes it out.

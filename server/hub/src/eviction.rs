@@ -1,0 +1,36 @@
+//! Chooses the idle channel to evict when the server has too many. Used only by [`crate::channel_manager`].
+
+use crate::channel::Channel;
+use crate::history::Turns;
+use crate::quota::{Tenant, Tier};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The idle channels, in one CLOCK queue per tenant that opened them.
+///
+/// Evicting a channel deletes its history. Victims come from the longest queue, so that a tenant who opens channels without
+/// end displaces its own.
+#[derive(Default)]
+pub(crate) struct IdleChannels(HashMap<u64, Turns, foldhash::fast::RandomState>);
+
+impl IdleChannels {
+    /// Returns the key of a tenant's queue. Addresses are cheap, so all anonymous clients share one.
+    pub(crate) fn key(tenant: Tenant) -> u64 {
+        match tenant.tier {
+            Tier::Unlimited => 0,
+            Tier::Anonymous => 1,
+            Tier::Account => tenant.id,
+        }
+    }
+
+    /// Appends a channel to its queue, or removes it.
+    pub(crate) fn set(&mut self, channel: &Arc<Channel>, is_idle: bool) {
+        let queue = self.0.entry(channel.opener).or_insert_with(|| Turns::new(|channel| &channel.idle_turn));
+        queue.set(channel, is_idle);
+    }
+
+    /// Removes and returns the next candidate for eviction.
+    pub(crate) fn pop(&mut self) -> Option<Arc<Channel>> {
+        self.0.values_mut().max_by_key(|queue| queue.len())?.take_first()
+    }
+}
