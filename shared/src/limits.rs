@@ -66,6 +66,13 @@ pub const MAX_GROUPS: usize = 256;
 pub const MAX_QUEUES: usize = 1_000;
 /// Consumer groups with acknowledgement that one account may own. Admins are exempt.
 pub const MAX_QUEUES_PER_ACCOUNT: usize = MAX_QUEUES / 10;
+/// Usable tokens of one account; over it: `too-many`. A guess: one for each machine and script of a person.
+pub const MAX_TOKENS: usize = 200;
+/// Expired and logged-out tokens of one account. Beyond it, the oldest are deleted. A guess: years of daily logins.
+pub const MAX_INACTIVE_TOKENS: usize = 1_000;
+/// Tokens that an account may create per day on one server; over it: `too-many`. Admins are exempt. A guess: each leaves a
+/// tombstone.
+pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// The longest chain of tokens that were each created with the previous one. It bounds the cost of validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
 /// How long such a group is remembered without members. A guess: longer than a holiday.
@@ -73,6 +80,9 @@ pub const QUEUE_LIVES: Duration = Duration::from_secs(30 * 86_400);
 /// Bytes of dead letters retained per group, for [`QUEUE_LIVES`], unless a `--keep` rule covers them. Beyond it, the oldest
 /// are deleted. A guess.
 pub const MAX_DEAD_LETTER_BYTES: u64 = 1 << 30;
+/// Bytes of dead letters per [`QUEUE_LIVES`] for all groups of an account on channels that it may only read. Beyond it,
+/// their failed jobs are discarded. A guess.
+pub const MAX_READER_DEAD_LETTER_BYTES: u64 = 32 << 20;
 /// Messages that a member may have at a time; over it: `bad-argument`. A guess.
 pub const MAX_IN_FLIGHT: u64 = 10_000;
 /// How long a member may take to answer, and how long a message may wait for its next attempt; over it: `bad-argument`. A

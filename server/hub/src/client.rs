@@ -182,6 +182,8 @@ pub struct Subscription {
     pub pattern: Pattern,
     /// The group that shares the messages, if any.
     pub group: Option<Arc<str>>,
+    /// The name that the client gave for a group without acknowledgement. `group` is derived from it and the client's rights.
+    pub group_name: Option<Arc<str>>,
     /// The client's own number for it. Some protocols have such numbers and repeat them in each message.
     pub number: u64,
     /// If it acknowledges the messages of the group ([`crate::queues`]), on which terms.
@@ -199,6 +201,7 @@ impl Subscription {
         Subscription {
             pattern,
             group: None,
+            group_name: None,
             number: 0,
             terms: None,
             handler: None,

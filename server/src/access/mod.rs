@@ -27,7 +27,7 @@ use records::{Entry, Record, Records, Role, EVERYONE};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::future::Future;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 
@@ -138,13 +138,15 @@ impl Access {
         }
     }
 
-    /// Whether there is room for more records. A part of it is for admins alone. Forgets what is of no use any more.
-    pub fn has_room(&self, now_ms: i64, for_admin: bool) -> bool {
-        let mut known = self.known.write();
-        if known.records.has(MAX_RECORDS / 2) {
-            known.records.forget_delivered(now_ms - DELIVERED_MS);
-        }
-        !known.records.has(if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 })
+    /// Whether there is room for more records. Half of it is reserved for admins. Tombstones do not count.
+    pub fn has_room(&self, for_admin: bool) -> bool {
+        self.records().live() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
+    }
+
+    /// Whether there is room for another offline message. Those delivered within [`DELIVERED_MS`] still count.
+    pub fn has_room_for_message(&self, now_ms: i64) -> bool {
+        let used = self.known.write().records.prune_offline_messages(now_ms - DELIVERED_MS);
+        used < MAX_RECORDS / 4 && self.has_room(false)
     }
 
     /// Withholds the default rights of an open hub until `synced` completes. Takes effect before the returned future is polled.
@@ -160,6 +162,7 @@ impl Access {
             known.is_incomplete = false;
             let is_unchanged = self.version.fetch_add(1, Ordering::AcqRel) == version;
             self.is_plain.store(was_plain && is_unchanged, Ordering::Release);
+            self.changed.notify(usize::MAX);
         }
     }
 
@@ -482,7 +485,7 @@ impl Access {
 
     /// Whether an address may connect.
     pub fn may_connect(&self, addr: IpAddr, now_ms: i64) -> Result<(), Refusal> {
-        if self.is_plain() {
+        if self.is_plain() || is_localhost(addr) {
             return Ok(());
         }
         self.known.read().is_welcome(&addr.to_canonical().to_string(), now_ms)
@@ -536,6 +539,11 @@ impl Known {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether an address is `127.0.0.1` or `::1`. The operator connects from there, so it cannot be banned.
+pub fn is_localhost(addr: IpAddr) -> bool {
+    [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&addr.to_canonical())
 }
 
 fn refused(message: impl Into<Cow<'static, str>>) -> Result<(), Refusal> {

@@ -6,7 +6,8 @@ use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::access::{Access, Rule};
 use hubbub_shared::names::fold;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::fmt;
 
 /// Who the rules for all others are about, also those who have not logged in. No account can have this name.
 pub const EVERYONE: &str = "everyone";
@@ -19,6 +20,15 @@ pub enum Role {
     User,
     /// Everything.
     Admin,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Role::User => "user",
+            Role::Admin => "admin",
+        })
+    }
 }
 
 /// A stored account.
@@ -122,7 +132,7 @@ pub enum Entry {
     Message {
         /// Who sent it.
         from: String,
-        /// The namespace of the sender, for its quota.
+        /// The tenant id of the sender, for its quota.
         #[serde(default)]
         sender: String,
         /// The payload, as it was written.
@@ -185,32 +195,39 @@ pub fn inbox(account: &str) -> String {
 
 /// All records.
 #[derive(Debug, Default)]
-pub struct Records(BTreeMap<String, Record>);
+pub struct Records {
+    by_key: BTreeMap<String, Record>,
+    /// The number of records that are not tombstones.
+    live: usize,
+}
 
 impl Records {
     /// Takes a record, unless a later one is there. Returns whether that changed anything.
     pub fn take(&mut self, key: &str, record: Record) -> bool {
         let rank = |record: &Record| (record.at_ms, serde_json::to_string(&record.entry).unwrap_or_default());
-        if self.0.get(key).is_some_and(|known| rank(known) >= rank(&record)) {
+        if self.by_key.get(key).is_some_and(|known| rank(known) >= rank(&record)) {
             return false;
         }
-        self.0.insert(key.to_owned(), record);
+        self.live += usize::from(record.entry.is_some());
+        let old = self.by_key.insert(key.to_owned(), record);
+        self.live -= usize::from(old.is_some_and(|old| old.entry.is_some()));
         true
     }
 
     /// What was decided for a key, unless it was deleted.
     pub fn get(&self, key: &str) -> Option<&Entry> {
-        self.0.get(key)?.entry.as_ref()
+        self.by_key.get(key)?.entry.as_ref()
     }
 
     /// When something was decided for a key, or deleted.
     pub fn at_ms(&self, key: &str) -> Option<i64> {
-        self.0.get(key).map(|record| record.at_ms)
+        self.by_key.get(key).map(|record| record.at_ms)
     }
 
     /// What was decided for all keys that begin like this, without that beginning.
     pub fn all<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
-        let from = self.0.range::<str, _>((std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded));
+        let from =
+            self.by_key.range::<str, _>((std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded));
         from.map_while(move |(key, record)| Some((key.strip_prefix(prefix)?, record)))
             .filter_map(|(key, record)| Some((key, record.entry.as_ref()?)))
     }
@@ -252,22 +269,40 @@ impl Records {
         })
     }
 
+    /// Returns how many usable tokens an account has, and the ids of those that are expired or logged out, oldest first.
+    /// A token on which another one depends is in neither.
+    pub fn tokens_of(&self, account: &str, now_ms: i64) -> (usize, Vec<String>) {
+        let (usable, mut inactive): (Vec<_>, Vec<_>) = self
+            .tokens()
+            .filter(|(_, token)| token.account.eq_ignore_ascii_case(account))
+            .partition(|(_, token)| !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms));
+
+        let issuers: HashSet<_> =
+            self.tokens().filter_map(|(_, token)| token.issued_by.as_ref()?.token()).collect();
+        inactive.retain(|(id, _)| !issuers.contains(id));
+        inactive.sort_by_cached_key(|(id, _)| self.at_ms(&token(id)));
+        (usable.len(), inactive.into_iter().map(|(id, _)| id.to_owned()).collect())
+    }
+
     /// Some records after a key, also of what was deleted.
     pub fn after(&self, key: &str, most: usize) -> Vec<(String, Record)> {
-        let rest = self.0.range::<str, _>((std::ops::Bound::Excluded(key), std::ops::Bound::Unbounded));
+        let rest = self.by_key.range::<str, _>((std::ops::Bound::Excluded(key), std::ops::Bound::Unbounded));
         rest.take(most).map(|(key, record)| (key.clone(), record.clone())).collect()
     }
 
-    /// Forgets messages that were delivered before a time. A server that was away for longer may deliver one again.
-    pub fn forget_delivered(&mut self, before_ms: i64) {
-        self.0.retain(|key, record| {
-            record.entry.is_some() || record.at_ms >= before_ms || !key.starts_with("inbox/")
-        });
+    /// Removes the tombstones of offline messages that were delivered before a time, and returns how many messages and
+    /// tombstones remain. A server that was away for longer may deliver a message again.
+    pub fn prune_offline_messages(&mut self, before_ms: i64) -> usize {
+        let keys = || "inbox/".to_owned().."inbox0".to_owned();
+        self.by_key
+            .extract_if(keys(), |_, record| record.entry.is_none() && record.at_ms < before_ms)
+            .count();
+        self.by_key.range(keys()).count()
     }
 
-    /// Whether there are so many, or more.
-    pub fn has(&self, many: usize) -> bool {
-        self.0.len() >= many
+    /// Returns the number of records that are not tombstones.
+    pub fn live(&self) -> usize {
+        self.live
     }
 }
 
@@ -289,7 +324,7 @@ mod tests {
                     let entry = access.map(|n| Entry::Rule(all[n as usize]));
                     records.take(&key.to_string(), Record { at_ms: *at_ms, entry });
                 }
-                records.0
+                records.by_key
             };
             let first = known(&changes);
             let middle = turn.min(changes.len());

@@ -6,14 +6,17 @@ use super::durable::answered;
 use super::slow::Slow;
 use crate::access::records::{self, Account, Entry, Record, Role, Token, EVERYONE};
 use crate::access::rules::sort;
-use crate::access::{hash_password, new_token};
+use crate::access::{hash_password, is_localhost, new_token};
 use crate::logging::audit;
 use crate::store::Job;
 use hubbub_hub::{Batch, Client, Farewell, Hub, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
 use hubbub_shared::command::Command;
 use hubbub_shared::encoding::Out;
-use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MIN_PASSWORD};
+use hubbub_shared::limits::{
+    MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKENS, MAX_TOKENS_PER_DAY, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES,
+    MIN_PASSWORD,
+};
 use hubbub_shared::names::{client_str, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{
@@ -27,8 +30,6 @@ use std::sync::Arc;
 
 /// The longest password. A guess: hashing takes as long for this.
 const MAX_PASSWORD: usize = 1_000;
-/// Tokens of one account. A guess: one for each machine and script of a person.
-const MAX_TOKENS: usize = 200;
 
 impl Server {
     /// Has records written that other servers have sent.
@@ -54,7 +55,7 @@ pub(super) fn decide(
     let now_ms = batch.now.unix_ms;
     let is_new =
         changes.iter().any(|(key, entry)| entry.is_some() && server.access.records().get(key).is_none());
-    if is_new && !server.access.has_room(now_ms, server.access.is_admin(caller.login.as_deref())) {
+    if is_new && !server.access.has_room(server.access.is_admin(caller.login.as_deref())) {
         let message = "there are too many accounts, tokens, rules and waiting messages";
         return Err(Refusal::new(Code::TooMany, message));
     }
@@ -96,10 +97,11 @@ fn describe_change(old: Option<&Entry>, new: Option<&Entry>) -> Option<String> {
             Some(Entry::Account(Account { password: old, .. })),
             Some(Entry::Account(Account { role, password, .. })),
         ) => {
-            format!("changed, role {role:?}{}", if old == password { "" } else { ", new password" })
+            format!("changed, role {role}{}", if old == password { "" } else { ", new password" })
         }
-        (_, Some(Entry::Account(Account { role, .. }))) => format!("created, role {role:?}"),
+        (_, Some(Entry::Account(Account { role, .. }))) => format!("created, role {role}"),
         (_, Some(Entry::Token(Token { account, logged_out: true, .. }))) => format!("{account} logged out"),
+        (Some(Entry::Token(_)), Some(Entry::Token(_))) => return None,
         (_, Some(Entry::Token(Token { account, expires_ms, .. }))) => {
             format!("created for {account}{}", until(expires_ms))
         }
@@ -261,7 +263,7 @@ fn edited_account(server: &Server, name: &str, is_new: bool, role: Option<Role>)
         let bare = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_ascii_lowercase();
         let wanted = bare(name);
         if let Some(other) = server.access.records().accounts().find(|other| bare(&other.name) == wanted) {
-            let message = format!("there is an account {} already; change changes it", other.name);
+            let message = format!("the account {} exists already; use account change to edit it", other.name);
             return Err(Refusal::new(Code::NameTaken, message));
         }
         let serial = fastrand::u64(1..);
@@ -380,12 +382,8 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     let Account { name: account, serial, .. } = existing(call.server, name)?;
     let issuer = call.caller.principal().clone();
 
-    let is_usable = |token: &Token| {
-        token.account.eq_ignore_ascii_case(&account)
-            && !token.logged_out
-            && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms)
-    };
-    if access.records().tokens().filter(|(_, token)| is_usable(token)).count() >= MAX_TOKENS {
+    let (usable, inactive) = access.records().tokens_of(&account, now_ms);
+    if usable >= MAX_TOKENS {
         let message = format!("{account} has {MAX_TOKENS} tokens already; delete those that nobody uses");
         return Err(Refusal::new(Code::TooMany, message));
     }
@@ -409,7 +407,17 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         issued_by: Some(issuer),
         logged_out: false,
     };
-    let changes = vec![(records::token(&id), Some(Entry::Token(token)))];
+    let caller = &call.caller;
+    if !access.is_admin(caller.login.as_deref())
+        && !call.server.token_quota.consume(&caller.principal().namespace(), 1, call.batch.now.instant)
+    {
+        let message = format!("an account may create {MAX_TOKENS_PER_DAY} tokens a day; reuse one");
+        return Err(Refusal::new(Code::TooMany, message));
+    }
+
+    let excess = inactive.len().saturating_sub(MAX_INACTIVE_TOKENS);
+    let mut changes: Vec<_> = inactive[..excess].iter().flat_map(|id| token_deletion(id)).collect();
+    changes.push((records::token(&id), Some(Entry::Token(token))));
     decide(call.asker(), changes, Reply::Token(TokenReply { token: secret, id, account }))
 }
 
@@ -500,9 +508,8 @@ fn list(server: &Server, of: Option<&str>) -> Reply {
     for (_, entry) in records.all("account/") {
         if let Entry::Account(Account { name, role, password, .. }) = entry {
             if is_wanted(name) {
-                let role = if *role == Role::Admin { "admin" } else { "user" };
                 let info =
-                    AccountInfo { name: name.clone(), role: role.to_owned(), password: password.is_some() };
+                    AccountInfo { name: name.clone(), role: role.to_string(), password: password.is_some() };
                 reply.accounts.push(info);
             }
         }
@@ -584,6 +591,13 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
     let whom = banned(call.command)?;
     if own(call.caller).is_some_and(|own| own.eq_ignore_ascii_case(&whom)) {
         return Err(Refusal::bad_argument("you cannot ban yourself"));
+    }
+    let own_addr = call.caller.client()?.ip().to_canonical();
+    let is_local = |addr: IpAddr| is_localhost(addr) || addr == own_addr;
+    if whom.parse().is_ok_and(is_local) {
+        let message =
+            format!("a ban of {whom} would lock out you or the operator; ban an account, or another address");
+        return Err(Refusal::bad_argument(message));
     }
     check_banned(call.server, &whom)?;
     let reason = short_text(&call.command.text("reason")?.unwrap_or_default(), "a reason")?;

@@ -216,8 +216,9 @@ impl super::Server {
         batch.worked(new.len() * (SUBSCRIBED + client.subscription_count()));
         for (n, subscription) in new.iter().enumerate() {
             let mut subscription = subscription.clone();
-            if let (Some(group), None) = (&subscription.group, subscription.terms) {
-                subscription.group = Some(self.queue_group(client, &subscription.pattern, group));
+            if let (Some(name), None) = (subscription.group.clone(), subscription.terms) {
+                subscription.group = Some(self.queue_group(client, &subscription.pattern, &name));
+                subscription.group_name = Some(name);
             }
             if let Err(refusal) = channels.subscribe_with(client, receiver, subscription, max, batch.now) {
                 self.restore(client, &new[..n], &before, batch);

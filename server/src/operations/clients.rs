@@ -228,7 +228,9 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     // Accounts are the same on all servers: where somebody was last does not matter.
     let account = to.split('@').next().unwrap_or_default();
     let once = scoped_key(call.caller.principal(), &fold(account), call.command.text("once")?)?;
-    let offline = || OfflineMessage::new(call.caller, account, payload, once.clone());
+    let offline = || {
+        OfflineMessage::new(call.caller, call.server.tenant_of(call.caller), account, payload, once.clone())
+    };
     let is_nowhere = || account == to || is_away(&find(&call, account));
     if is_away(&found) && call.server.access.is_account(account) && is_nowhere() {
         return offline().commit(call.asker());

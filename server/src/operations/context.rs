@@ -9,13 +9,13 @@ use crate::cluster::ServerManager;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
-use hubbub_hub::quota::{Quotas, RateLimiter};
+use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
 use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::Command;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Out;
-use hubbub_shared::limits::Limits;
+use hubbub_shared::limits::{Limits, MAX_READER_DEAD_LETTER_BYTES, MAX_TOKENS_PER_DAY, QUEUE_LIVES};
 use hubbub_shared::names::{quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
@@ -38,6 +38,10 @@ pub struct Server {
     pub access: Arc<Access>,
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
+    /// The tokens that each account has created.
+    pub(super) token_quota: WindowQuota,
+    /// The bytes of dead letters that each read-only account has stored.
+    pub(super) dead_letter_quota: WindowQuota,
     /// The password verifier and login throttle.
     pub passwords: Passwords,
     /// The disk, unless the server keeps everything in memory.
@@ -66,6 +70,8 @@ impl Server {
         Server {
             strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
             quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
+            token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
+            dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES),
             passwords: Passwords::default(),
             hub,
             services,

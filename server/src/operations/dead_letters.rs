@@ -18,6 +18,8 @@ use hubbub_store::{Adds, Error, Transaction};
 /// Dead letters per commit, and their payload bytes. A guess at a millisecond of delivering.
 const MAX_LETTERS: usize = 500;
 const MAX_BYTES: usize = 1 << 20;
+/// Bytes that a dead letter is charged besides its payload and headers. A guess at a row and its index entries.
+const ROW_BYTES: usize = 256;
 
 impl Server {
     /// Returns the groups with jobs that wait to become dead letters.
@@ -61,10 +63,20 @@ impl DeadLetters {
     fn prepare(&mut self, server: &Server, batch: &mut Batch) -> Result<()> {
         let (hub, group) = (&server.hub, &self.key.1);
         let channel = hub.channels.open(&format!("$dead.{group}"), batch.now)?;
+        let reader = server.read_only_owner(&self.key).map(|owner| owner.namespace());
+        let mut discarded = 0;
         for (place, message) in
             hub.queues.with(&self.key, |group| next_letters(&group.queue)).unwrap_or_default()
         {
+            self.jobs.push(place);
             let headers = message.headers_json();
+            let bytes = ROW_BYTES + message.data.get().len() + headers.as_deref().map_or(0, str::len);
+            let fits = |account| server.dead_letter_quota.consume(account, bytes as u64, batch.now.instant);
+            if !reader.as_deref().is_none_or(fits) {
+                discarded += 1;
+                continue;
+            }
+
             let items = [Item {
                 payload: Payload::Json(message.data.get()),
                 headers: headers.as_deref(),
@@ -86,7 +98,9 @@ impl DeadLetters {
             } else {
                 deliver(hub, &channel, &publisher, &items, batch)?;
             }
-            self.jobs.push(place);
+        }
+        if discarded > 0 {
+            log::warn!(group = &**group, discarded; "discarded failed jobs: the group's owner has used up its quota of dead letters");
         }
         Ok(())
     }

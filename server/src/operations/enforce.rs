@@ -5,18 +5,25 @@ use super::context::{default_name, Caller, Server};
 use hubbub_hub::{Batch, Client, Farewell, UNNAMED};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::Out;
-use hubbub_shared::names::ClientName;
+use hubbub_shared::names::{ClientName, Pattern};
 use std::sync::Arc;
 
 impl Server {
-    /// Ends the subscriptions that are closed to a client now.
+    /// Re-authorizes a client's subscriptions, and ends those that are denied now.
     pub fn enforce_subscriptions(&self, client: &Arc<Client>, batch: &mut Batch) {
         for subscription in client.subscriptions() {
-            if self.may_subscribe(client, std::slice::from_ref(&subscription)).is_err() {
-                self.hub.channels.unsubscribe(client, &subscription.pattern);
-                self.hub.tell(client, &Out::Closed(subscription.pattern.as_str()), 0, batch);
+            if self.may_subscribe(client, std::slice::from_ref(&subscription)).is_ok() {
+                self.regroup(client, &subscription, batch);
+            } else {
+                self.revoke_subscription(client, &subscription.pattern, batch);
             }
         }
+    }
+
+    /// Ends a subscription, and notifies its client.
+    pub(super) fn revoke_subscription(&self, client: &Arc<Client>, pattern: &Pattern, batch: &mut Batch) {
+        self.hub.channels.unsubscribe(client, pattern);
+        self.hub.tell(client, &Out::Closed(pattern.as_str()), 0, batch);
     }
 
     /// Closes a client that may not stay, and ends its subscriptions and services that are closed to it now.

@@ -4,6 +4,7 @@ use super::access::decide;
 use super::context::{Asker, Caller, Outcome, Result, Server};
 use crate::access::records::{self, Entry};
 use crate::access::Access;
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Client, Hub, Now, Stamp};
 use hubbub_shared::encoding::{Direct, Payload};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -32,6 +33,7 @@ pub(super) struct OfflineMessage {
 impl OfflineMessage {
     pub(super) fn new(
         caller: &Caller,
+        sender: Tenant,
         to: &str,
         payload: Payload<'_>,
         idempotency_key: Option<String>,
@@ -39,7 +41,7 @@ impl OfflineMessage {
         OfflineMessage {
             to: to.to_owned(),
             from: caller.name.to_string(),
-            sender: caller.principal().namespace(),
+            sender: sender.id.to_string(),
             payload: payload.raw().to_owned(),
             is_json: matches!(payload, Payload::Json(_)),
             idempotency_key,
@@ -75,7 +77,7 @@ impl OfflineMessage {
             || sent(&inbox) >= MAX_PER_CONVERSATION
             || access.records().all(&inbox).count() >= MAX_PER_RECIPIENT
             || sent("inbox/") >= MAX_PER_SENDER
-            || !access.has_room(now.unix_ms, false)
+            || !access.has_room_for_message(now.unix_ms)
         {
             let message = format!(
                 "{to} is offline, and this exceeds the quota for offline messages \

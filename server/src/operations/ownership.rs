@@ -9,7 +9,7 @@ use crate::access::records::{self, Entry};
 use crate::cluster::lists;
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo};
-use hubbub_hub::{Batch, Client, Hub, Key, Login, Principal, Since};
+use hubbub_hub::{Batch, Client, Hub, Key, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_QUEUES_PER_ACCOUNT};
 use hubbub_shared::names::Pattern;
@@ -100,10 +100,12 @@ impl Server {
     ) -> Result<()> {
         let Server { hub, access, .. } = self;
         let ((pattern, group), login) = (key, caller.login.as_deref());
-        // The record of an owner outlives a group that has expired.
-        let owner = hub.queues.with(key, |_| ()).and_then(|()| self.group_owner(pattern, group));
-        self.check_member(login, owner.as_ref(), pattern, group)?;
-        if owner.is_some() || !access.has_accounts() {
+        let (owner, exists) = (self.group_owner(pattern, group), hub.queues.with(key, |_| ()).is_some());
+        // Read access suffices to create a group, but not to take over the jobs of one that has lost its owner.
+        if exists || owner.is_some() || *caller.principal() == Principal::Anonymous {
+            self.may_join(login, pattern, group)?;
+        }
+        if !access.has_accounts() || exists && owner.is_some() {
             return hub.queues.open(&hub.channels, key, since_ms, batch);
         }
 
@@ -126,29 +128,23 @@ impl Server {
 
     /// Checks that a reader of `pattern` may consume the jobs of a group with acknowledgement.
     pub(super) fn may_join(&self, login: Option<&Login>, pattern: &Pattern, group: &str) -> Result<()> {
-        self.check_member(login, self.group_owner(pattern, group).as_ref(), pattern, group)
-    }
-
-    fn check_member(
-        &self,
-        login: Option<&Login>,
-        owner: Option<&Principal>,
-        pattern: &Pattern,
-        group: &str,
-    ) -> Result<()> {
         if self.access.is_plain() || self.access.is_admin(login) {
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
         let is_anonymous = *principal == Principal::Anonymous;
 
-        let message = match owner.filter(|owner| owner.namespace() != principal.namespace()) {
-            None if !is_anonymous || self.may_write(principal, pattern) => return Ok(()),
-            None => {
+        let message = match self.group_owner(pattern, group) {
+            Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
+            None if self.may_write(principal, pattern) => return Ok(()),
+            None if is_anonymous => {
                 format!("a group with ack=on needs an account or write access to {pattern}; log in first")
             }
+            None => format!(
+                "the group {group} has no owner; join it once with read-write access to {pattern}, or choose another name"
+            ),
             Some(owner)
-                if !is_anonymous && self.may_write(principal, pattern) && self.may_write(owner, pattern) =>
+                if !is_anonymous && self.may_write(principal, pattern) && self.may_write(&owner, pattern) =>
             {
                 return Ok(());
             }
@@ -169,20 +165,45 @@ impl Server {
         }
     }
 
+    /// Returns the owner of a group, if it may not write to the group's channels.
+    pub(super) fn read_only_owner(&self, (pattern, group): &Key) -> Option<Principal> {
+        self.group_owner(pattern, group).filter(|owner| !self.may_write(owner, pattern))
+    }
+
     /// Returns the internal name of a group without acknowledgement: a NATS queue group or an MQTT shared subscription.
     ///
     /// A member takes messages away from the other members. So accounts share a group only if they may write to its
     /// channels, and the groups of other principals are private to them.
     pub fn queue_group(&self, client: &Client, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
-        let principal = client.principal().without_credential();
-        let is_trusted = principal != Principal::Anonymous || !self.access.has_accounts();
-        let is_shared = self.access.is_plain() || is_trusted && self.may_write(&principal, pattern);
-        // A name as long as a digest is always hashed, so that no client can spell the name of a private group.
-        if is_shared && group.len() < MAX_NAME_BYTES {
+        if !self.may_share_groups(client, pattern) {
+            return digest(&[&client.principal().namespace(), group]).into();
+        }
+        // No client can spell the name of a private group, because a name of that length is always hashed.
+        if group.len() < MAX_NAME_BYTES {
             return group.clone();
         }
-        let namespace = if is_shared { "*".to_owned() } else { principal.namespace() };
-        digest(&[&namespace, group]).into()
+        digest(&["*", group]).into()
+    }
+
+    /// Moves a subscription into the group that the client's current rights select, if that is another one.
+    pub(super) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, batch: &mut Batch) {
+        let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else { return };
+        let group = self.queue_group(client, &subscription.pattern, name);
+        if group == *current {
+            return;
+        }
+
+        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        let moved = Subscription { group: Some(group), ..subscription.clone() };
+        if channels.subscribe(client, moved, max, batch.now).is_err() {
+            self.revoke_subscription(client, &subscription.pattern, batch);
+        }
+    }
+
+    fn may_share_groups(&self, client: &Client, pattern: &Pattern) -> bool {
+        let principal = client.principal();
+        let is_trusted = principal != Principal::Anonymous || !self.access.has_accounts();
+        self.access.is_plain() || is_trusted && self.may_write(&principal, pattern)
     }
 
     fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {

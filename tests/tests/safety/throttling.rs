@@ -99,7 +99,7 @@ fn access_changes_are_logged_with_their_actor() {
         "created for bob",
         "set to read",
         "kicked",
-        "changed, role User, new password",
+        "changed, role user, new password",
         "revoked for bob",
         "deleted",
     ] {

@@ -6,10 +6,12 @@
 mod provisional;
 mod rate;
 mod tenant;
+mod window;
 
 pub use provisional::{Provisional, Registration};
 pub use rate::{Allowance, RateLimiter};
 pub use tenant::{network, Tenant, Tier};
+pub use window::WindowQuota;
 
 use hubbub_shared::limits::{Limits, MAX_STREAM_FILTERS};
 use hubbub_shared::refusal::{Code, Refusal};

@@ -1,0 +1,52 @@
+//! Fixed-window quotas, for stored data whose rows do not record their owner. Pure.
+
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// Limits the amount that each account may consume per window. The counters are not persistent.
+pub struct WindowQuota {
+    limit: u64,
+    window: Duration,
+    /// The start of each account's window, and the amount consumed since.
+    used: Mutex<HashMap<String, (Instant, u64)>>,
+}
+
+impl WindowQuota {
+    /// Creates a quota of `limit` units per `window`.
+    pub fn new(limit: u64, window: Duration) -> WindowQuota {
+        WindowQuota { limit, window, used: Mutex::default() }
+    }
+
+    /// Consumes `amount` units for `account`. Returns false, and consumes nothing, if that would exceed the limit.
+    pub fn consume(&self, account: &str, amount: u64, now: Instant) -> bool {
+        let mut all = self.used.lock();
+        let (start, used) = all.entry(account.to_owned()).or_insert((now, 0));
+        if now - *start >= self.window {
+            (*start, *used) = (now, 0);
+        }
+
+        let fits = *used + amount <= self.limit;
+        if fits {
+            *used += amount;
+        }
+        fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_account_gets_the_limit_once_per_window() {
+        let (window, start) = (Duration::from_secs(60), Instant::now());
+        let quota = WindowQuota::new(10, window);
+        assert_eq!(
+            [6, 6, 4, 1].map(|amount| quota.consume("eve", amount, start)),
+            [true, false, true, false]
+        );
+        assert!(quota.consume("bob", 10, start));
+        assert!(quota.consume("eve", 10, start + window));
+    }
+}
