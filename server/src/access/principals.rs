@@ -3,7 +3,7 @@
 //! A token records the principal that issued it, and is valid only while that principal is. Revoking a credential
 //! therefore revokes everything derived from it, even a token that another server issued at the same moment.
 
-use super::records::{self, Entry, Records, Token};
+use super::records::{self, Entry, Records, Role, Token};
 use super::{refused, secrets, Access};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::limits::MAX_TOKEN_DEPTH;
@@ -44,8 +44,11 @@ impl Records {
         self.check_current(principal)?;
 
         let is_revoked = |issuer: Principal| {
+            let is_own = issuer.namespace() == principal.namespace();
+            let role = issuer.account().and_then(|id| self.account(&id.name)).map(|account| account.role);
+            // Only admins can issue tokens to other accounts.
             self.check_current(&issuer).is_err()
-                || self.is_logged_out(&issuer) && issuer.namespace() == principal.namespace()
+                || if is_own { self.is_logged_out(&issuer) } else { role == Some(Role::User) }
         };
         if self.issuers(principal).skip(1).any(is_revoked) {
             return refused("your token was revoked, together with the login that created it");
@@ -112,13 +115,13 @@ impl Access {
     /// Checks that a principal's deferred work may continue.
     ///
     /// # Errors
-    /// `not-allowed` after account deletion, a ban, a password change or token revocation. Logging out and token
-    /// expiry are not revocations.
+    /// `not-allowed` after account deletion, a ban, a password change or token revocation, also those of a token's issuer.
+    /// Logging out and token expiry are not revocations.
     pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), Refusal> {
-        let Some(account) = principal.account() else { return Ok(()) };
         let known = self.known.read();
         known.records.check_chain(principal)?;
-        known.is_welcome(&account.name, now_ms)
+        let mut chain = known.records.issuers(principal);
+        chain.try_for_each(|issuer| issuer.account().map_or(Ok(()), |id| known.is_welcome(&id.name, now_ms)))
     }
 
     /// Checks that a connection from `addr` may use a login.

@@ -195,14 +195,15 @@ impl Server {
         self.hub.schedules.lock().next_due()
     }
 
-    /// Cancels the schedules whose principal was revoked.
+    /// Cancels the schedules whose principal was revoked, or whose address was banned.
     pub fn revoke_schedules(&self, now_ms: i64) {
         let mut verdicts = HashMap::new();
         let revoked = self.hub.schedules.lock().revoke(|one| {
             let owner = self.access.schedule_owner(one.principal.as_ref(), &one.from);
-            *verdicts
-                .entry(owner)
-                .or_insert_with_key(|owner| self.access.check_not_revoked(owner, now_ms).is_err())
+            *verdicts.entry((owner, one.ip)).or_insert_with_key(|(owner, ip)| {
+                self.access.check_not_revoked(owner, now_ms).is_err()
+                    || ip.is_some_and(|ip| self.access.may_connect(ip, now_ms).is_err())
+            })
         });
         if !revoked.is_empty() {
             log::warn!(schedules = revoked.len(); "cancelled the schedules of revoked credentials");

@@ -170,6 +170,7 @@ impl Mqtt {
         drop(state);
         // This login may have fewer rights than the last one. Until they count, messages are stored, and checked below.
         session.subscriber.set_name(name);
+        session.subscriber.set_ip(client.ip());
         session.subscriber.admission.lock().quota = client.quota();
         session
             .subscriber
