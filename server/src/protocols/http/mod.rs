@@ -188,10 +188,9 @@ impl Http {
         let addr = forwarded.unwrap_or(peer);
         if addr != self.client.ip() {
             self.client.set_ip(addr);
-            // Matching the previous visitor's credentials would bypass the login throttle.
-            if self.credentials.take().is_some() || !self.client.name().as_str().starts_with(UNNAMED) {
-                server.log_out(&self.client, batch);
-            }
+            // A visitor inherits nothing from the previous one. Even equal credentials must pass the login throttle.
+            self.credentials = None;
+            server.log_out(&self.client, batch);
             // An address that is over quota may still log in.
             let _ = server.assign(&self.client, None, batch.now.instant);
             server.hub.client_is(&self.client, batch);
