@@ -141,7 +141,7 @@ impl Throttle {
             return Ok(());
         }
         let message =
-            format!("too many wrong logins from your address; wait {} s", wait.as_secs_f64().ceil());
+            format!("too many failed logins from your address; wait {} s", wait.as_secs_f64().ceil());
         Err(Refusal::new(Code::RateLimited, message).retry_after(wait))
     }
 

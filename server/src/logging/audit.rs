@@ -1,7 +1,6 @@
 //! The audit trail: log events for failed logins and access changes. Secrets never reach it.
 
 use hubbub_hub::{Client, LogLimit};
-use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -14,8 +13,6 @@ static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::ne
 pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, refusal: &Refusal) {
     let kind = (method, refusal.code == Code::RateLimited);
     let Some(left_out) = LIMITS.lock().entry(kind).or_default().one_more(Instant::now()) else { return };
-    // MQTT and NATS clients may send a token as their user name.
-    let account = account.filter(|name| ClientName::parse(name).is_ok() && !name.starts_with("tk_"));
     log::warn!(
         addr:% = client.ip(), account = account.unwrap_or("-"), method, protocol = client.format().name,
         reason:% = refusal, left_out;

@@ -50,7 +50,10 @@ impl Passwords {
             [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT)].to_owned());
         let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
         let (throttle, subject) = (self.throttle.clone(), client.clone());
-        let log = move |refusal: &Refusal| audit::login_failed(&subject, "password", Some(&name), refusal);
+        // Any other name may be a password or a token in the wrong field.
+        let account = hash.is_some().then_some(name);
+        let log =
+            move |refusal: &Refusal| audit::login_failed(&subject, "password", account.as_deref(), refusal);
         let wrong = || Refusal::new(Code::NotAllowed, "wrong name or password");
 
         let cached = throttle.lock().begin(&attempt, Instant::now());
