@@ -81,7 +81,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     };
     let store = database.zip(policy).map(|(database, policy)| {
         store::restore(&*database, &policy, hub)?;
-        store::restore_access(&*database, &cluster.access)?;
+        store::restore_access(&*database.reader()?, &cluster.access)?;
         queues::restore(&*database, hub, now)?;
         Store::start(database, Marker::new(&data_dir), hub).map(Arc::new)
     });

@@ -1,11 +1,11 @@
-//! Loads the access records at startup: all of them, or none. A skipped record could be a deny rule or a ban.
+//! Loads the access records: all of them, or none. A skipped record could be a deny rule or a ban.
 
 use super::{policy, values};
 use crate::access::records::{Entry, Record};
 use crate::access::{Access, DELIVERED_MS};
 use hubbub_hub::Now;
 use hubbub_shared::access::Subject;
-use hubbub_store::{Database, Error, Kind};
+use hubbub_store::{Database, Error, Kind, Reader};
 
 /// Returns whether a key belongs to an account, a rule or a ban.
 pub fn is_acl_key(key: &str) -> bool {
@@ -20,10 +20,10 @@ pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
 }
 
 /// Loads the access records. Fails with [`Kind::Damaged`] if any of them is invalid.
-pub fn restore_access(database: &dyn Database, access: &Access) -> Result<(), Error> {
+pub fn restore_access(reader: &dyn Reader, access: &Access) -> Result<(), Error> {
     let expired_before_ms = Now::read().unix_ms - DELIVERED_MS;
     let (mut records, mut invalid) = (Vec::new(), None);
-    database.reader()?.access(&mut |key, at_ms, entry| {
+    reader.access(&mut |key, at_ms, entry| {
         let is_expired_tombstone = entry.is_none() && key.starts_with("inbox/") && at_ms < expired_before_ms;
         if is_expired_tombstone || key.starts_with(values::PREFIX) || key.starts_with(policy::PREFIX) {
             return;
