@@ -10,7 +10,7 @@ use crate::login::{Login, Who};
 use crate::options::Options;
 use crate::outgoing::Outgoing;
 use crate::rt;
-use crate::session::Effects;
+use crate::session::{Effects, Session};
 use crate::tls::{self, Stream};
 use futures::{pin_mut, select_biased, AsyncReadExt, AsyncWriteExt, FutureExt};
 use hubbub_shared::event::{Closing, Event, Incoming};
@@ -284,6 +284,9 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     {
         let mut session = shared.session.lock();
         for one in incoming.drain(..) {
+            if needs_fallback_login(&one, &session, &shared.options) {
+                return Some("the hub requires a login now".to_owned().into());
+            }
             session.handle(one, &mut effects);
         }
         if effects.restored {
@@ -305,6 +308,18 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
         addresses::encrypted(&mut elsewhere);
     }
     Some(End { why: format!("{code}: {message}"), retry_ms, elsewhere })
+}
+
+/// Whether a hub that was open has revoked a right, which reconnecting with the fallback token restores.
+fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
+    let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs) else {
+        return false;
+    };
+    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
+        && options.reconnect
+        && !session.hello().restricted
+        && session.hello().account.is_none()
+        && source.0(local, peer).is_some()
 }
 
 /// Waits while a subscription that may lose nothing has a full queue. The hub hears meanwhile that this client is alive.

@@ -243,10 +243,12 @@ impl Session {
             Incoming::Event(event::Event::Direct(direct)) => self.tell(Event::Direct(direct)),
             Incoming::Event(event::Event::Request(request)) => self.requested(request, &mut effects.lines),
             Incoming::Event(event::Event::Notice(notice)) => {
-                if let Some(channel) = notice.channel.as_deref().filter(|_| notice.code == "access") {
-                    self.routes.close(channel);
-                }
+                let revoked = notice.channel.clone().filter(|_| notice.code == "access");
+                // The reason is queued before the subscription ends.
                 self.tell(Event::Notice(notice));
+                if let Some(channel) = revoked {
+                    self.routes.close(&channel);
+                }
             }
             Incoming::Event(event::Event::Closing(closing)) => {
                 self.tell(Event::Closing(closing.clone()));

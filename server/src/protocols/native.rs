@@ -196,7 +196,7 @@ impl Session {
                 if matches!(command.verb.op, Op::Login | Op::Hello) && refusal.code == Code::NotAllowed {
                     self.wrong_logins = self.wrong_logins.saturating_add(1);
                     if self.wrong_logins >= MAX_WRONG_LOGINS {
-                        let message = "too many wrong logins";
+                        let message = "too many failed logins";
                         self.end(Farewell::Sent(Refusal::new(Code::NotAllowed, message)));
                     }
                 }

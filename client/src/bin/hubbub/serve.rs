@@ -3,7 +3,7 @@
 
 use crate::connect::{Globals, Lost};
 use crate::exec::{self, status_in_words, Ended, Run};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{aside, plain};
 use crate::show;
 use crate::units::some_number;
@@ -87,7 +87,7 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
             request = next.fuse() => request,
         };
         let Some(request) = request else {
-            return Err(Failure::new(Exit::NoConnection, "the connection ended"));
+            return Err(Failure::stream_ended(&mut events));
         };
         running.push(answer(request, &args.exec, globals.json, limit));
     }

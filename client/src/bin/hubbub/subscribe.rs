@@ -3,7 +3,7 @@
 
 use crate::connect::{Globals, Lost};
 use crate::exec::{self, status_in_words, Run};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{aside, plain, Form, Output};
 use crate::resume::{self, Comes, Place};
 use crate::show;
@@ -249,7 +249,7 @@ impl Listener {
             Some(Delivery::Gap(gap)) => Ok(Some(missed(&gap))),
             // The events tell why.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
-            None => Err(Failure::new(Exit::NoConnection, "the connection ended")),
+            None => Err(Failure::stream_ended(&mut self.events)),
         }
     }
 
