@@ -103,10 +103,8 @@ class App {
     let me;
     try {
       me = await hello({ name: this.saved.name, ...this.login }).catch((error) => {
-        // An anonymous client without rights may not choose a name.
-        const isNameDenied = error.code === "not-allowed" && this.saved.name;
-        if (error.code === "name-taken") this.complain(error.message);
-        else if (!isNameDenied) throw error;
+        if (error.code !== "name-taken") throw error;
+        this.complain(error.message);
         return hello(this.login);
       });
     } catch (error) {

@@ -98,7 +98,7 @@ export class Settings {
         await hub.request("login", { name: state.me.account, password: old.value }).catch((error) => {
           throw error.code === "not-allowed" ? new Error("That is not your current password") : error;
         });
-        // That login has ended the subscriptions, and the change revokes the page's token.
+        // The change revokes the page's token.
         const password = next.value;
         await hub.request("password", { password }).catch((error) => {
           hub.connect();
