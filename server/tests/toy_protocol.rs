@@ -35,6 +35,7 @@ static NETSTRINGS: Format = Format {
         }
     },
     verbatim: None,
+    filter: None,
     takes_messages: true,
     has_ids: false,
     with_ids: None,

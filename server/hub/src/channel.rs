@@ -304,7 +304,7 @@ impl Channel {
             return Err(Dead);
         }
         state.subscribers.get_or_insert_default().add(client, subscription);
-        if subscription.group.is_some() || subscription.handler.is_some() {
+        if subscription.shortens_runs() {
             self.groups_at.store(UNKNOWN, Ordering::Relaxed);
         }
         Ok(())

@@ -209,6 +209,11 @@ impl Subscription {
         }
     }
 
+    /// Whether it may need work of its own for each message: a group, a handler or a filter.
+    pub(crate) fn shortens_runs(&self) -> bool {
+        self.group.is_some() || self.handler.is_some() || self.number != 0
+    }
+
     /// Whether one replaces the other.
     pub fn is_same(&self, other: &Subscription) -> bool {
         (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern

@@ -27,6 +27,10 @@ const PASSED_OVER: usize = 64;
 const KEPT: usize = 512;
 /// How many members are skipped in the time that a message to one takes. A guess.
 const SKIPS_A_MESSAGE: usize = 8;
+/// Encodings of one run that do not shorten the following runs. A guess at the formats in ordinary use.
+const FREE_ENCODINGS: usize = 8;
+/// Bytes of a message from which filtered streams share its encoding. A guess at twenty microseconds of encoding.
+const LARGE: usize = 4 << 10;
 
 /// What all messages of a run have in common for one lane: the common fields and the subscription's number.
 #[derive(Clone, Copy)]
@@ -65,8 +69,10 @@ pub struct FanOut<'a, 'b> {
     last: Option<(Form<'a>, Encoded)>,
     /// How many clients each message was queued to.
     pub receivers: u64,
-    /// How many groups and handlers had work with each message, and more if members had to be skipped.
+    /// How many groups and handlers had work with each message, and more if members had to be skipped or need many encodings.
     pub groups: usize,
+    /// How often the first message was encoded.
+    encodings: usize,
 }
 
 /// What decides how some of the messages are encoded.
@@ -115,6 +121,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             last: None,
             receivers: 0,
             groups: 0,
+            encodings: 0,
         }
     }
 
@@ -137,6 +144,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         if let Some((_, encoded)) = self.last.take() {
             self.batch.reuse(encoded);
         }
+        self.groups += self.encodings.saturating_sub(FREE_ENCODINGS);
         served
     }
 
@@ -144,15 +152,20 @@ impl<'a, 'b> FanOut<'a, 'b> {
         !self.publisher.echo && self.publisher.client.is_some_and(|p| p.key == client.key)
     }
 
+    fn is_encoded(&self, form: &Form<'a>) -> bool {
+        self.last.as_ref().is_some_and(|(last, _)| last == form)
+    }
+
     /// Encodes some of the messages, unless that was done last. Large payloads are included by reference if the format
     /// allows it.
     fn encode(&mut self, form: Form<'a>) {
-        if self.last.as_ref().is_some_and(|(last, _)| *last == form) {
+        if self.is_encoded(&form) {
             return;
         }
         if let Some((_, encoded)) = self.last.take() {
             self.batch.reuse(encoded);
         }
+        self.encodings += usize::from(form.range.start == 0);
         let head = self.head.to(form.via, form.number);
         let mut block = self.batch.block();
         for n in form.range.clone() {
@@ -191,6 +204,28 @@ impl<'a, 'b> FanOut<'a, 'b> {
             }
         });
         self.receivers += u64::from(queued);
+        self.encodings += usize::from(format.filter.is_some());
+    }
+
+    /// Queues the run to filtered streams, encoding each message once per format instead of once per filter.
+    #[cold]
+    fn deliver_filtered(
+        &mut self,
+        mut streams: Vec<(&'static Format, u64, &Arc<Client>)>,
+        via: Option<&'a str>,
+    ) {
+        streams.sort_by_key(|(format, ..)| std::ptr::from_ref(*format));
+        let (head, items) = (self.head, self.items);
+        for (n, item) in items.iter().enumerate() {
+            for &(format, number, client) in &streams {
+                if format.filter.is_some_and(|passes| passes(number, &head.message(n, item, format))) {
+                    self.encode(Form { format, number: 0, via, range: n..n + 1 });
+                    self.deliver(client, 1);
+                }
+            }
+        }
+        self.receivers += streams.len() as u64;
+        self.groups += streams.len();
     }
 
     /// Queues some of the messages to a member, unless its handler does. `is_alone` says that the next member is unlikely to
@@ -216,7 +251,12 @@ impl<'a, 'b> FanOut<'a, 'b> {
             let write = |out: &mut Vec<u8>| range.for_each(|n| (format.message)(&message(n), number, out));
             return self.batch.write(client, count, write);
         }
-        self.encode(Form { format, number, via: None, range });
+        let form = Form { format, number, via: None, range };
+        // A client with many subscriptions overflows after a few copies of a large message.
+        if !self.is_encoded(&form) && !client.outbox.is_open() {
+            return false;
+        }
+        self.encode(form);
         self.deliver(client, count)
     }
 
@@ -244,7 +284,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 !self.is_left_out(&member.client) && self.deliver_to(member, 0..self.items.len(), is_alone);
             self.receivers += u64::from(queued);
         }
+        let (items, mut filtered) = (self.items, Vec::new());
+        let is_large = |item: &Item<'_>| item.payload.raw().len() + item.headers.map_or(0, str::len) >= LARGE;
         for &Lane { format, number, ref clients } in subscribers.lanes() {
+            if number != 0 && format.filter.is_some() && items.iter().any(is_large) {
+                let clients = clients.values().filter(|client| !self.is_left_out(client) && first(client));
+                filtered.extend(clients.map(|client| (format, number, client)));
+                continue;
+            }
             // Text does not show it, so all text clients are sent the same.
             let via = via.filter(|_| *format != TEXT);
             // Encoded only when a client needs it. If patterns overlap, most lanes have no such client.
@@ -262,6 +309,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     self.receivers += u64::from(queued);
                 }
             }
+        }
+        if !filtered.is_empty() {
+            self.deliver_filtered(filtered, via);
         }
     }
 

@@ -15,6 +15,9 @@ pub struct Format {
     pub push: fn(&Out<'_>, &mut Vec<u8>),
     /// Writes large payloads without copying them, if the protocol can.
     pub verbatim: Option<Verbatim>,
+    /// Set if the number of a subscription selects a filter and does not affect the encoding. Returns whether a message
+    /// passes. The number 0 passes all.
+    pub filter: Option<fn(u64, &MessageRef<'_>) -> bool>,
     /// Whether its clients can receive messages from other clients.
     pub takes_messages: bool,
     /// Whether messages have their ids.
@@ -40,6 +43,7 @@ impl Format {
             message: |_, _, _| {},
             push,
             verbatim: None,
+            filter: None,
             takes_messages: false,
             has_ids: false,
             with_ids: None,
@@ -70,6 +74,7 @@ macro_rules! native {
                 payload: |message| Encoding::$encoding.verbatim(message.payload),
                 around: |message, _, payload, out| Encoding::$encoding.push_around(message, payload, out),
             }),
+            filter: None,
             takes_messages: true,
             has_ids: $has_ids,
             with_ids: $with_ids,

@@ -71,10 +71,7 @@ impl Matcher {
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
         let mut tree = self.tree.write();
         self.node(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
-        self.groups.fetch_add(
-            u64::from(subscription.group.is_some() || subscription.handler.is_some()),
-            Ordering::Relaxed,
-        );
+        self.groups.fetch_add(u64::from(subscription.shortens_runs()), Ordering::Relaxed);
     }
 
     /// Puts future messages of a pattern into a feed.

@@ -24,6 +24,7 @@ macro_rules! frames {
             },
             push: |what, out| push_text(out, |out| in_one_line(out, |out| Encoding::Json.push(what, out))),
             verbatim: None,
+            filter: None,
             takes_messages: true,
             has_ids: $has_ids,
             with_ids: $with_ids,

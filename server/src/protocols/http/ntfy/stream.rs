@@ -49,6 +49,7 @@ macro_rules! stream_format {
                 }
             },
             verbatim: None,
+            filter: Some(passes),
             takes_messages: false,
             has_ids: true,
             with_ids: None,
