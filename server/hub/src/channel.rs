@@ -11,7 +11,7 @@ use crate::client::{Client, Subscription};
 use crate::fan_out::FanOut;
 use crate::feed::Feed;
 use crate::history::{History, Past, Remembered, Since, FEW};
-use crate::matcher::{Matcher, PatternNode};
+use crate::matcher::{Matcher, Matches, PatternNode};
 use crate::message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};
 use crate::remote::{self, RemoteShares, Share};
 use crate::subscribers::Subscribers;
@@ -30,6 +30,8 @@ const MAX_MATCHED: usize = 8;
 /// The cost of a run to nobody, in the batch's unit of work: half a microsecond, more if the channel was not used for
 /// long.
 const PUBLISHED: usize = 128;
+/// The cost of comparing a channel with one pattern, in the same unit. A guess.
+const COMPARED: usize = 64;
 /// Messages of a run while it is not known how many groups get them. A guess.
 const FIRST_RUN: usize = 16;
 /// Messages of a run, added up over the groups that get them. A guess at a millisecond.
@@ -190,7 +192,7 @@ impl Channel {
 
         batch.worked(PUBLISHED);
         let version = matcher.version_with_groups();
-        let looked_up = state.refresh_matched(&self.name, matcher);
+        let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let state = &mut *state;
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
         let (at, first_id) = match publisher.committed {
@@ -272,7 +274,7 @@ impl Channel {
             return Err(Dead);
         }
         state.touched = true;
-        let looked_up = state.refresh_matched(&self.name, matcher);
+        let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
         let publisher = Publisher::named(run.from, Reach::Server);
         let mut fan_out = FanOut::new(run, &publisher, Some(wanted), batch);
@@ -539,11 +541,17 @@ impl State {
 
     /// Updates `matched`, the patterns that cover the channel. Returns them instead if they are too many to
     /// remember.
-    fn refresh_matched(&mut self, name: &str, matcher: &Matcher) -> Option<Vec<Arc<PatternNode>>> {
+    fn refresh_matched(
+        &mut self,
+        name: &str,
+        matcher: &Matcher,
+        batch: &mut Batch,
+    ) -> Option<Vec<Arc<PatternNode>>> {
         if self.matched_at == Some(matcher.version()) {
             return None;
         }
-        let (version, nodes) = matcher.matching(name);
+        let Matches { version, nodes, compared } = matcher.matching(name);
+        batch.worked(COMPARED * compared);
         if nodes.len() > MAX_MATCHED {
             (self.matched_at, self.matched) = (None, Box::default());
             return Some(nodes);

@@ -314,7 +314,7 @@ impl ChannelManager {
         }
         // If there is no room for it, nobody here can listen either.
         if let Ok(channel) = self.open(name, now) {
-            channel.hear_of(last, &self.matcher, &self.order);
+            channel.hear_of(last, &self.matcher, &self.order, &mut Batch::new(now));
         }
     }
 
@@ -367,7 +367,7 @@ impl ChannelManager {
     /// would receive any.
     pub fn sources(&self, name: &str) -> Option<Vec<Source>> {
         let channel = self.find(name).map(Source::Channel);
-        let patterns = self.matcher.matching(name).1.into_iter().map(Source::Pattern);
+        let patterns = self.matcher.matching(name).nodes.into_iter().map(Source::Pattern);
         let sources: Vec<_> = channel.into_iter().chain(patterns).collect();
         let exists = matches!(sources.first(), Some(Source::Channel(_)));
         (exists || sources.iter().any(|source| !source.is_empty())).then_some(sources)

@@ -161,14 +161,23 @@ impl Matcher {
         self.prune(&mut tree, &node);
     }
 
-    /// The patterns that cover a channel, and the version of the set.
-    pub fn matching(&self, channel: &str) -> (u64, Vec<Arc<PatternNode>>) {
+    /// Finds the patterns that cover a channel.
+    pub fn matching(&self, channel: &str) -> Matches {
         let tree = self.tree.read();
-        let version = self.version();
-        let mut found = Vec::new();
-        tree.collect(channel, Some(channel), &mut found);
-        (version, found)
+        let mut matches = Matches { version: self.version(), nodes: Vec::new(), compared: 0 };
+        tree.collect(channel, Some(channel), &mut matches);
+        matches
     }
+}
+
+/// The result of [`Matcher::matching`].
+pub struct Matches {
+    /// The version of the set of patterns.
+    pub version: u64,
+    /// The patterns that cover the channel.
+    pub nodes: Vec<Arc<PatternNode>>,
+    /// How many patterns were compared. Many patterns with `*` make this far more than the matches.
+    pub compared: usize,
 }
 
 /// The token by which a pattern is sorted into the branches at this depth. `None` if it ends there, or has `>`.
@@ -237,8 +246,9 @@ impl Tree {
 
     /// Finds the patterns that cover a channel. `path` is the part of its name that belongs to this tree. The
     /// recursion is as deep as the channel has tokens: at most 16.
-    fn collect(&self, channel: &str, path: Option<&str>, found: &mut Vec<Arc<PatternNode>>) {
-        found.extend(self.list.iter().filter(|node| node.pattern.matches(channel)).cloned());
+    fn collect(&self, channel: &str, path: Option<&str>, found: &mut Matches) {
+        found.compared += self.list.len();
+        found.nodes.extend(self.list.iter().filter(|node| node.pattern.matches(channel)).cloned());
         let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return };
         let (token, rest) = match path.split_once('.') {
             Some((token, rest)) => (token, Some(rest)),
@@ -266,7 +276,8 @@ mod tests {
     }
 
     fn found(matcher: &Matcher, channel: &str) -> Vec<String> {
-        let mut names: Vec<_> = matcher.matching(channel).1.iter().map(|n| n.pattern.to_string()).collect();
+        let mut names: Vec<_> =
+            matcher.matching(channel).nodes.iter().map(|n| n.pattern.to_string()).collect();
         names.sort();
         names
     }

@@ -195,6 +195,7 @@ pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> 
 fn subscribers(hub: &Hub, channel: &str, batch: &mut Batch) -> u64 {
     let mut sources = hub.channels.sources(channel).unwrap_or_default();
     batch.worked(LOOK * sources.len());
+    batch.ran_command();
     sources.retain(|source| !source.is_empty());
     let total: usize = sources.iter().map(Source::len).sum();
     if sources.len() < 2 || total > MAX_COMPARED {

@@ -129,7 +129,7 @@ impl Channel {
         }
         state.touched = true;
         batch.worked(PUBLISHED);
-        let looked_up = state.refresh_matched(&self.name, matcher);
+        let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let listeners = state.listeners(looked_up.as_deref());
         let (last, messages) = (end(run), run.items.len());
         let ordered = self.ordered(&mut state);
@@ -182,7 +182,7 @@ impl Channel {
             return Err(Dead);
         }
         state.touched = true;
-        let looked_up = state.refresh_matched(&self.name, matcher);
+        let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let has_listeners = state.listeners(looked_up.as_deref()) > 0;
         let ordered = self.ordered(&mut state);
         let turn = if has_listeners { ordered.turn(run.first_seq, run.items.len()) } else { Turn::Over };
@@ -210,12 +210,12 @@ impl Channel {
     }
 
     /// Somebody says how far the channel is.
-    pub(crate) fn hear_of(self: &Arc<Self>, last: End, matcher: &Matcher, order: &Order) {
+    pub(crate) fn hear_of(self: &Arc<Self>, last: End, matcher: &Matcher, order: &Order, batch: &mut Batch) {
         let mut state = self.state.lock();
         if state.dead || last.seq <= self.ordered(&mut state).end.seq {
             return;
         }
-        let looked_up = state.refresh_matched(&self.name, matcher);
+        let looked_up = state.refresh_matched(&self.name, matcher, batch);
         if state.listeners(looked_up.as_deref()) == 0 {
             self.ordered(&mut state).end = last;
         } else {
@@ -244,7 +244,7 @@ impl Channel {
         };
         let silent = ordered.no_echo.iter().find(is_of).map(|(.., client)| client.clone());
         ordered.forget_delivered();
-        let looked_up = state.refresh_matched(&self.name, matcher);
+        let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
         let publisher = Publisher {
             client: silent.as_ref(),
