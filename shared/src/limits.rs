@@ -37,6 +37,11 @@ pub const MAX_TOKEN_RULES: usize = 100;
 pub const MAX_ACCOUNT_RULES: usize = 1_000;
 /// Distinct filters of HTTP streams on one server. A guess at a millisecond per message; over it: status 429.
 pub const MAX_STREAM_FILTERS: usize = 500;
+/// Wildcard patterns of one subscription with `since`; over it: `too-many`. A guess: each is compared with every channel.
+pub const MAX_REPLAYED_PATTERNS: usize = 64;
+/// The shortest retention that a user who is no admin may set; below it: `not-allowed`. A guess: a shorter one would erase the
+/// messages of others before they are read.
+pub const MIN_RETENTION: Duration = Duration::from_secs(86_400);
 /// Services that one client may offer. A guess; over it: `too-many`.
 pub const MAX_SERVICES_PER_CLIENT: usize = 100;
 /// The longest duration in a command or an option: 1,000 years, so that timestamps keep a four-digit year. Over it:

@@ -147,11 +147,14 @@ pub fn who(channel: String, view: View) -> Listing<ClientsReply> {
     })
 }
 
+/// Returns the text before a pattern's first wildcard. The channels that it covers begin with it, and so are adjacent.
+fn literal_prefix(pattern: &Pattern) -> &str {
+    pattern.as_str().split(['*', '>']).next().unwrap_or_default()
+}
+
 /// The channels of this server, in alphabetical order. Without a pattern, those of the hub are left out.
 pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> {
-    let text = pattern.as_ref().map_or("", Pattern::as_str);
-    // All that it covers begin like this, so they are next to each other.
-    let prefix = text[..text.find(['*', '>']).unwrap_or(text.len())].to_owned();
+    let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
     let mut rows = Rows::new(MAX_LIST_ROWS);
     // The names of the hub's own channels are less than this.
     let mut last: Arc<str> = if prefix.is_empty() { "%".into() } else { "".into() };
@@ -270,18 +273,20 @@ pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
             let Some(next) = pattern.take().or_else(|| left.next()) else {
                 return Some(Some(std::mem::take(&mut page)));
             };
-            let channels = match next.to_channel() {
+            let prefix = literal_prefix(&next);
+            let mut channels = match next.to_channel() {
                 Some(name) => hub.channels.find(name.as_str()).into_iter().collect(),
-                None => hub.channels.after(Bound::Excluded(&last), PART),
+                None => hub.channels.after(Bound::Excluded(prefix.max(&last)), PART),
             };
+            page.is_known |= next.is_wild() || !channels.is_empty();
+            batch.worked(LOOK * channels.len());
+            channels.retain(|channel| channel.name.starts_with(prefix));
             let is_over = !next.is_wild() || channels.is_empty();
-            page.is_known |= !channels.is_empty();
             last = channels.last().filter(|_| !is_over).map_or_else(|| "".into(), |last| last.name.clone());
             for channel in channels.iter().filter(|channel| next.matches(&channel.name)) {
                 let past = channel.past(since, usize::MAX, &hub.channels.history);
                 page.add(remembered(hub, channel, &past, batch));
             }
-            batch.worked(LOOK * channels.len());
             pattern = (!is_over).then_some(next);
         }
         None

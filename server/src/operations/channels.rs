@@ -18,7 +18,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
-use hubbub_shared::limits::MAX_NAME_BYTES;
+use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS, MIN_RETENTION};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_hubs_own, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -333,6 +333,12 @@ impl super::Server {
             let reply = subscribed(new.iter().map(|new| &new.pattern), client, self, asker.batch);
             return when_known(asker, reply);
         };
+        if new.iter().filter(|new| new.pattern.is_wild()).count() > MAX_REPLAYED_PATTERNS {
+            let message = format!(
+                "since works with at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
+            );
+            return Err(Refusal::new(Code::TooMany, message));
+        }
         let mut replay = Replay::new(new, since, is_time);
         let begun = replay.go_on(Asker { server: self, caller, id, batch: &mut *asker.batch });
         begun.unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(move |asker| replay.go_on(asker)))))

@@ -145,6 +145,9 @@ const MAX_PAGE_BYTES: usize = 2 << 20;
 impl Page {
     /// Adds messages, in any order. If there are too many, the page covers only the first ones.
     pub fn add(&mut self, messages: Vec<Message>) {
+        if messages.is_empty() {
+            return;
+        }
         let until = self.until;
         self.messages.extend(
             messages.into_iter().filter(|message| until.is_none_or(|until| message.id <= Some(until))),
