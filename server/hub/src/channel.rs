@@ -58,6 +58,8 @@ pub struct Channel {
     pub past_turn: AtomicU64,
     /// Whether the history has it in the queue of those to be saved.
     pub is_queued: AtomicBool,
+    /// Whether its retention was written together with a durable message.
+    pub is_retention_stored: AtomicBool,
     /// Whether its messages are committed to disk before they are delivered.
     is_durable: AtomicBool,
     /// Whether it was removed. Somebody may still have it.
@@ -125,6 +127,9 @@ pub struct Topic {
     /// How long its messages are kept, if it is durable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
+    /// Whether `keep=none` has removed the retention. Otherwise `None` leaves a server's stored retention in place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retention_removed: bool,
     /// Whether the channel was deleted then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_deleted: bool,
@@ -156,6 +161,7 @@ impl Channel {
             idle_turn: AtomicU64::new(0),
             past_turn: AtomicU64::new(0),
             is_queued: AtomicBool::new(false),
+            is_retention_stored: AtomicBool::new(false),
             is_durable: AtomicBool::new(has_rule),
             is_removed: AtomicBool::new(false),
             has_rule: AtomicBool::new(has_rule),

@@ -424,6 +424,11 @@ impl ChannelManager {
         self.kept.lock().disown(client.key);
     }
 
+    /// Ends the ownership of a channel, so that its creator cannot undo what an admin has set.
+    pub fn remove_owner(&self, name: &str) {
+        self.kept.lock().remove_owner(name);
+    }
+
     /// Keeps a channel for good and sets the topic, if given. Returns whether that changed anything.
     pub fn keep(
         &self,
@@ -468,9 +473,16 @@ impl ChannelManager {
         if theirs.is_deleted {
             return known.is_none_or(|topic| topic.at_ms < theirs.at_ms) && self.delete(name, theirs.at_ms);
         }
+        let retention = known.as_ref().and_then(|topic| topic.retention);
         let known = known.as_ref().map_or((0, ""), |topic| (topic.at_ms, topic.text.as_str()));
         let is_later = (theirs.at_ms, theirs.text.as_str()) > known;
         let topic = is_later.then_some(theirs);
+        if topic.as_ref().is_some_and(|topic| topic.is_retention_removed) {
+            self.clear_stored_retention(name);
+        }
+        if topic.as_ref().is_some_and(|topic| topic.retention != retention) {
+            self.remove_owner(name);
+        }
         self.keep(name, topic.as_ref(), None, now).unwrap_or_else(|refusal| {
             log::debug!(channel = name; "cannot keep a channel of another server: {refusal}");
             false

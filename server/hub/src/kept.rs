@@ -77,10 +77,8 @@ impl Kept {
     /// Records that one is no longer kept.
     pub fn remove(&mut self, name: &str) {
         self.count -= 1;
+        self.remove_owner(name);
         if let Some((Creator { client, quota, .. }, _lease)) = self.creators.remove(name) {
-            if self.owned.get_mut(&client).is_some_and(|names| names.remove(name) && names.is_empty()) {
-                self.owned.remove(&client);
-            }
             take_one(&mut self.by_client, client);
             take_one(&mut self.by_tenant, quota.tenant.id);
         }
@@ -103,6 +101,14 @@ impl Kept {
     /// Ends a client's ownership of the channels that it created. They still count towards its quota.
     pub fn disown(&mut self, client: u64) {
         self.owned.remove(&client);
+    }
+
+    /// Ends the ownership of one channel. It still counts towards its creator's quota.
+    pub fn remove_owner(&mut self, name: &str) {
+        let Some((Creator { client, .. }, _)) = self.creators.get(name) else { return };
+        if self.owned.get_mut(client).is_some_and(|names| names.remove(name) && names.is_empty()) {
+            self.owned.remove(client);
+        }
     }
 
     /// Whether a client made a channel that did not exist before.

@@ -59,6 +59,13 @@ pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
         if is_change && !is_unused && !server.access.is_plain() {
             check_owner(server, caller, name, "change its retention")?;
         }
+        if is_change && !server.access.is_plain() {
+            if server.access.is_admin(caller.login.as_deref()) {
+                server.hub.channels.remove_owner(name);
+            } else if let Some(Some(retention)) = retention {
+                check_minimum(retention, server)?;
+            }
+        }
 
         let creator = creator(caller, server, is_unused);
         let is_new =
@@ -66,6 +73,18 @@ pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
         let said = if is_new { format!("created {name}") } else { format!("{name} exists already") };
         Ok(when_kept(asker, name, Reply::Done(Done { said })))
     })
+}
+
+/// Refuses a retention that is so short that it would erase what other users publish.
+fn check_minimum(Retention { seconds, bytes }: Retention, server: &Server) -> Result<()> {
+    let min_bytes = server.hub.limits.history_bytes as u64;
+    if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
+        || bytes.is_some_and(|bytes| bytes < min_bytes)
+    {
+        let message = format!("only an admin can set a retention below one day or {min_bytes} bytes");
+        return Err(Refusal::new(Code::NotAllowed, message));
+    }
+    Ok(())
 }
 
 /// The caller, if the channels that it creates count towards its limits.
@@ -123,6 +142,7 @@ impl super::Server {
             text: text.unwrap_or(known.text),
             at_ms,
             retention: retention.unwrap_or(known.retention),
+            is_retention_removed: retention.map_or(known.is_retention_removed, |new| new.is_none()),
             is_deleted: false,
         });
         if retention == Some(None) {

@@ -144,7 +144,7 @@ impl Job for DeadLetters {
 
     fn finish(self: Box<Self>, result: Result<()>, hub: &Hub, batch: &mut Batch) {
         if result.is_err() {
-            return;
+            return self.runs.iter().for_each(Durable::roll_back);
         }
 
         let DeadLetters { key, jobs, runs, done } = *self;

@@ -98,7 +98,12 @@ impl Durable {
         Durable { client: None, echo: true, acks: Vec::new(), schedule: None, ..self.clone() }
     }
 
-    /// Has it written.
+    /// Records that its transaction has failed.
+    pub fn roll_back(&self) {
+        self.channel.is_retention_stored.store(false, Ordering::Relaxed);
+    }
+
+    /// Queues the run for the database writer.
     pub fn submit(self, server: &Server) -> Result<(), Refusal> {
         let Some(store) = &server.store else {
             let message = format!("{} is kept on disk, and this server has no database", self.channel.name);
@@ -225,6 +230,10 @@ impl Job for Durable {
                 return Ok(());
             }
         }
+        if !self.channel.is_retention_stored.swap(true, Ordering::Relaxed) {
+            // After a crash, a start without `--keep` would take the channel for an ordinary one, and trim it.
+            save_channel(transaction, &self.channel, &self.channel.known(), hub)?;
+        }
         let name = &self.channel.name;
         let last_place = transaction.last_place_of(name)?;
         if last_place >= self.first_id.place {
@@ -281,6 +290,7 @@ impl Job for Durable {
 
     fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
         if let Err(refusal) = result.and_then(|()| self.deliver(hub, batch)) {
+            self.roll_back();
             self.refuse(&refusal, hub, batch);
             if let Some(schedule) = &self.schedule {
                 // It is still on disk, and is tried again.

@@ -26,7 +26,7 @@ pub(super) fn check_owner(server: &Server, caller: &Caller, channel: &str, actio
     {
         return Ok(());
     }
-    let message = format!("only the channel's owner or an admin can {action}; log in as an admin first");
+    let message = format!("only an admin, or the connection that created the channel, can {action}");
     Err(Refusal::new(Code::NotAllowed, message))
 }
 

@@ -84,7 +84,7 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
         let default = hub.channels.history.default_retention(row.name);
         let retention =
             stored.filter(|stored| Some(*stored) != default && !policy.replaces(row.name, *stored));
-        if let Some(retention) = retention.filter(|_| row.topic.is_none()) {
+        if let Some(retention) = retention {
             hub.channels.history.set_stored_retention(row.name, retention);
         }
         let topic = |topic: store::Topic<'_>| Topic {
@@ -92,7 +92,7 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
             by: topic.by.to_owned(),
             at_ms: topic.at_ms,
             retention,
-            is_deleted: false,
+            ..Topic::default()
         };
         let restored = hub.channels.restore(Restored {
             name: row.name,
@@ -102,10 +102,6 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
             kept: row.stays.then(|| row.topic.map(topic)),
             deleted_ms: row.deleted_ms,
         });
-        if let Some(retention) = retention.filter(|_| !restored) {
-            // The next publish opens the channel again, without its topic.
-            hub.channels.history.set_stored_retention(row.name, retention);
-        }
         left_out += usize::from(!restored);
     })?;
     if let Some((origin, mut watch)) = database.origin().zip(database.watch()?) {
