@@ -191,8 +191,8 @@ pub struct Subscription {
     /// With a handler, it gets its own copy of each message, and the client may have others of the same pattern under other
     /// numbers. Without one, the client gets one copy for all its subscriptions.
     pub handler: Option<Arc<dyn Handler>>,
-    /// The quota charges for its memory and its channel, set when it is added.
-    pub leases: [Lease; 2],
+    /// The quota charges for its memory, its channel and its group, set when it is added.
+    pub leases: [Lease; 3],
 }
 
 impl Subscription {
@@ -421,16 +421,24 @@ impl Client {
     }
 
     /// Returns the leases for a subscription of `bytes`, reusing those of the one that it replaces.
-    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 2], Refusal> {
-        if !self.tenant().is_limited() {
+    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 3], Refusal> {
+        let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
             return Ok(Default::default());
-        }
+        };
+        let pattern = new.pattern.as_str();
+        let group = new
+            .group
+            .as_ref()
+            .map(|group| quota.acquire_group(pattern, group))
+            .transpose()?
+            .unwrap_or_default();
         if let Some(old) = self.state.lock().subscriptions.iter().find(|old| old.is_same(new)) {
-            return Ok(old.leases.clone());
+            let [memory, channel, _] = old.leases.clone();
+            return Ok([memory, channel, group]);
         }
-        let channel =
-            (!new.pattern.is_wild()).then(|| self.lease_shared(Resource::Channels, new.pattern.as_str()));
-        Ok([self.lease_memory(bytes)?, channel.transpose()?.unwrap_or_default()])
+
+        let channel = (!new.pattern.is_wild()).then(|| quota.acquire_shared(Resource::Channels, pattern));
+        Ok([quota.acquire(Resource::Memory, bytes)?, channel.transpose()?.unwrap_or_default(), group])
     }
 
     /// Whether it was removed from the hub.

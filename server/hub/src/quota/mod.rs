@@ -13,7 +13,7 @@ pub use rate::{Allowance, RateLimiter};
 pub use tenant::{network, Tenant, Tier};
 pub use window::WindowQuota;
 
-use hubbub_shared::limits::{Limits, MAX_STREAM_FILTERS};
+use hubbub_shared::limits::{Limits, MAX_GROUPS, MAX_STREAM_FILTERS};
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap, RandomState};
@@ -33,6 +33,8 @@ pub enum Resource {
     Sockets,
     /// Distinct channels that are subscribed to or created, and therefore cannot be evicted.
     Channels,
+    /// Distinct groups of one channel or pattern, which is identified by a hash.
+    Groups(u64),
     /// Distinct filters of HTTP streams.
     Filters,
     /// Bytes held by subscriptions, services, pending requests and incomplete input.
@@ -84,6 +86,7 @@ impl Quotas {
             }
             Resource::Sockets => (fits(sockets), "connections"),
             Resource::Channels => (fits(max_channels), "channels"),
+            Resource::Groups(_) => (fits(MAX_GROUPS), "groups on this channel"),
             Resource::Filters => (fits(MAX_STREAM_FILTERS), "stream filters"),
             Resource::Memory => {
                 (fits(max_memory / 2), "memory for subscriptions, services, requests and input")
@@ -122,12 +125,17 @@ impl Quota {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
 
+    /// Leases one of the groups of a pattern. Fails with `too-many` if that exceeds the quota.
+    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<Lease, Refusal> {
+        self.acquire_shared(Resource::Groups(self.quotas.hasher.hash_one(pattern)), group)
+    }
+
     fn charge(&self, resource: Resource, amount: usize, item: Option<u64>) -> Result<Lease, Refusal> {
         let (quotas, tenant) = (&self.quotas, self.tenant);
         let is_counted = match resource {
             Resource::Connections => quotas.allowance.connections > 0 && tenant != Tenant::default(),
             Resource::Sockets | Resource::Filters => true,
-            Resource::Channels | Resource::Memory => tenant.is_limited(),
+            Resource::Channels | Resource::Groups(_) | Resource::Memory => tenant.is_limited(),
         };
         if !is_counted {
             return Ok(Lease::default());
