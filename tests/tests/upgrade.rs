@@ -111,10 +111,12 @@ impl Fixture {
         assert!(history(hub, "team.old").is_empty());
     }
 
+    /// The stored key names no account, so it must not suppress the message of one.
     fn check_idempotency_key(&self, hub: &Hub) {
-        let retry =
-            json!({"op": "publish", "channel": "team.ops", "data": "build 512 failed", "once": "build-512"});
-        assert_eq!(login(hub, self.token("bob")).ask_object(retry).json()["id"], self.manifest["message_id"]);
+        let publish = json!({"op": "publish", "channel": "team.ops", "data": "again", "once": "build-512"});
+        let ids =
+            [(); 2].map(|()| login(hub, self.token("bob")).ask_object(publish.clone()).json()["id"].clone());
+        assert!(ids[0] == ids[1] && ids[0] != self.manifest["message_id"], "{ids:?}");
     }
 
     fn check_attachment(&self, hub: &Hub) {

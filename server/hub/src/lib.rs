@@ -14,6 +14,7 @@ mod client;
 mod client_manager;
 mod counters;
 mod eviction;
+mod expiry;
 mod fan_out;
 mod feed;
 pub mod format;
@@ -315,7 +316,7 @@ impl Hub {
         key: Option<&str>,
         batch: &mut Batch,
     ) -> Result<Vec<String>, Refusal> {
-        let keys = key.map(|key| Keys::new(key.into(), 0)).transpose()?;
+        let keys = key.map(|key| Keys::split(key.into(), 0));
         let (keys, now) = (keys.as_slice(), batch.now.instant);
         let mut once = (!keys.is_empty()).then(|| self.once.lock());
         if let Some(once) = &mut once {
@@ -341,15 +342,15 @@ impl Hub {
     }
 
     /// Whether a direct message comes for the first time: one with a key may come again. Notes it.
-    pub fn is_first(&self, key: Option<&str>, now: Instant) -> Result<bool, Refusal> {
-        let Some(key) = key else { return Ok(true) };
-        let keys = [Keys::new(key.into(), 0)?];
+    pub fn is_first(&self, key: Option<&str>, now: Instant) -> bool {
+        let Some(key) = key else { return true };
+        let keys = [Keys::split(key.into(), 0)];
         let mut once = self.once.lock();
         let is_first = !has_come(&mut once, &keys, now);
         if is_first {
             note(&mut once, &keys, now);
         }
-        Ok(is_first)
+        is_first
     }
 
     /// Queues a refusal to a client.

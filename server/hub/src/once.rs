@@ -5,12 +5,13 @@
 //! Publishers number their keys (`a1`, `a2`, …). So a key is split into a stem and a number, and consecutive ones are
 //! one entry, here and on the way to other servers.
 
+use crate::expiry::Expiry;
 use crate::message::Published;
 use hubbub_shared::limits::{MAX_ONCE_ANSWERS, MAX_ONCE_BYTES, MAX_ONCE_ENTRIES, ONCE_FOR};
 use hubbub_shared::refusal::Refusal;
 use smallvec::{smallvec, SmallVec};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,6 +45,11 @@ impl<'a> Keys<'a> {
             let message = format!("once must be 1 to {MAX_ONCE_BYTES} printable ASCII characters");
             return Err(Refusal::bad_argument(message));
         }
+        Ok(Keys::split(key, at))
+    }
+
+    /// Splits a key that was validated before, and may have a scope by now.
+    pub(crate) fn split(key: Cow<'a, str>, at: usize) -> Self {
         let digits = key.bytes().rev().take(MAX_DIGITS).take_while(u8::is_ascii_digit).count();
         let number = key[key.len() - digits..].trim_start_matches('0');
         // Zeros belong to the stem, or `a1` and `a01` would be the same.
@@ -52,7 +58,7 @@ impl<'a> Keys<'a> {
             Cow::Borrowed(key) => Cow::Borrowed(&key[..length]),
             Cow::Owned(key) => Cow::Owned(key[..length].to_owned()),
         };
-        Ok(Keys { at, count: 1, stem, number })
+        Keys { at, count: 1, stem, number }
     }
 
     /// The same, to be kept.
@@ -116,14 +122,13 @@ struct Entry {
     taken: Taken,
 }
 
-/// What was taken, by the keys. Beyond [`MAX_ONCE_ENTRIES`], the oldest are forgotten early.
+/// What was taken, by the keys. Beyond [`MAX_ONCE_ENTRIES`], the scope with the most entries loses its oldest.
 #[derive(Debug, Default)]
 pub struct Once {
     /// By the hash of channel and stem, and the first number. The hash is keyed and has 64 bits: nobody can find two
     /// names with the same one, and chance does not.
     entries: BTreeMap<(u64, u64), Entry>,
-    /// The keys of all entries, the oldest first.
-    order: VecDeque<(u64, u64)>,
+    order: Expiry<(u64, u64)>,
     hasher: RandomState,
     answers: Answers,
 }
@@ -132,23 +137,19 @@ pub struct Once {
 #[derive(Debug, Default)]
 struct Answers {
     by_key: HashMap<Arc<str>, Result<Box<str>, Refusal>>,
-    /// When each came, and its bytes; the oldest first.
-    order: VecDeque<(Instant, Arc<str>, usize)>,
-    bytes: usize,
+    order: Expiry<Arc<str>>,
 }
 
 impl Answers {
-    /// Forgets those that are old, and the oldest if there are too many.
+    /// Evicts those that have expired, or that exceed the capacity.
     fn forget(&mut self, now: Instant) {
-        let Answers { by_key, order, bytes } = self;
-        let is_old = |since: Instant| now.saturating_duration_since(since) > ONCE_FOR;
-        while let Some((_, key, size)) =
-            order.pop_front_if(|(since, ..)| is_old(*since) || *bytes > MAX_ONCE_ANSWERS)
-        {
-            by_key.remove(&key);
-            *bytes -= size;
-        }
+        self.order.evict(now, ONCE_FOR, MAX_ONCE_ANSWERS, |key| drop(self.by_key.remove(&key)));
     }
+}
+
+/// Returns the scope of a key: the text before a tab, which keys of clients cannot contain.
+fn scope(key: &str) -> &str {
+    key.split_once('\t').map_or("", |(scope, _)| scope)
 }
 
 impl Once {
@@ -216,7 +217,7 @@ impl Once {
                 }
             }
             if self.entries.insert((name, number), Entry { count, since: now, taken }).is_none() {
-                self.order.push_back((name, number));
+                self.order.push(scope(&keys.stem), (name, number), 1, now);
             }
         }
     }
@@ -241,12 +242,11 @@ impl Once {
 
     /// Remembers the answer to a request, as JSON.
     pub fn answered(&mut self, key: &str, answer: Result<&str, &Refusal>, now: Instant) {
-        let Answers { by_key, order, bytes } = &mut self.answers;
+        let Answers { by_key, order } = &mut self.answers;
         let key: Arc<str> = key.into();
         let size = ANSWER_BYTES + 2 * key.len() + answer.map_or(0, str::len);
         if by_key.insert(key.clone(), answer.map(Box::from).map_err(Clone::clone)).is_none() {
-            *bytes += size;
-            order.push_back((now, key, size));
+            order.push(scope(&key), key.clone(), size, now);
         }
         self.answers.forget(now);
     }
@@ -258,17 +258,7 @@ impl Once {
     }
 
     fn forget_old(&mut self, now: Instant) {
-        while let Some(oldest) = self.order.front() {
-            let is_old = self
-                .entries
-                .get(oldest)
-                .is_none_or(|entry| now.saturating_duration_since(entry.since) > ONCE_FOR + GROWS_FOR);
-            if !is_old && self.order.len() <= MAX_ONCE_ENTRIES {
-                return;
-            }
-            self.entries.remove(oldest);
-            self.order.pop_front();
-        }
+        self.order.evict(now, ONCE_FOR + GROWS_FOR, MAX_ONCE_ENTRIES, |key| drop(self.entries.remove(&key)));
     }
 }
 
@@ -343,7 +333,7 @@ mod tests {
             publish(&mut once, &format!("{n}x"), 1, start + 2 * ONCE_FOR);
         }
         assert!(once.entries.len() <= MAX_ONCE_ENTRIES + 1);
-        assert_eq!(once.entries.len(), once.order.len());
+        assert_eq!(once.entries.len(), once.order.weight());
     }
 
     #[test]
@@ -361,7 +351,7 @@ mod tests {
         assert!(!has(&mut once, "a") && !has(&mut once, "c") && has(&mut once, "d"));
         // Nothing else has come since.
         assert_eq!(once.answer("d", now + 2 * ONCE_FOR), None);
-        assert_eq!((once.answers.order.len(), once.answers.bytes), (0, 0));
+        assert_eq!((once.answers.by_key.len(), once.answers.order.weight()), (0, 0));
     }
 
     proptest! {
@@ -374,5 +364,21 @@ mod tests {
                 prop_assert_eq!(publish(&mut once, text, seq, now), (first, first == seq));
             }
         }
+    }
+
+    #[test]
+    fn one_scope_cannot_evict_the_keys_of_another() {
+        let (mut once, now) = (Once::default(), Instant::now());
+        let keys = |key: String| [Keys::split(key.into(), 0)];
+        once.note("ops", &keys("bob\tjob".into()), &taken(1), now);
+        once.answered("bob\tjob", Ok("paid"), now);
+        for n in 0..=MAX_ONCE_ENTRIES {
+            once.note("ops", &keys(format!("eve\t{n}x")), &taken(2), now);
+            once.answered(&format!("eve\t{n}x"), Ok(""), now);
+        }
+
+        assert!(once.parts("ops", &keys("bob\tjob".into()), 1, now)[0].taken.is_some());
+        assert!(once.parts("ops", &keys("eve\t0x".into()), 1, now)[0].taken.is_none());
+        assert!(once.answer("bob\tjob", now).is_some() && once.answer("eve\t0x", now).is_none());
     }
 }

@@ -3,6 +3,7 @@
 
 use super::lists::{cut, Listing, May, Merge, Rows, LOOK};
 use crate::access::{Access, View};
+use hubbub_hub::quota::network;
 use hubbub_hub::{Hub, Principal, Scheduled, Stamp, UNNAMED};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::encoding::json;
@@ -13,6 +14,7 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Reply, ScheduleInfo, SchedulesReply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use std::net::IpAddr;
 
 /// Rows that are made at a time. A guess.
 const PART: usize = 64;
@@ -91,6 +93,8 @@ impl Merge for SchedulesReply {
 pub struct Canceller {
     /// Its display name, which only tells anonymous clients apart.
     pub name: String,
+    /// Its address.
+    pub ip: IpAddr,
     /// Its principal.
     pub principal: Principal,
 }
@@ -106,12 +110,13 @@ pub fn cancel(hub: &Hub, access: &Access, id: MessageId, by: &Canceller) -> Resu
     access.may(Some(&login), None, Right::Write, About::Channel, &one.channel)?;
 
     let is_own = match access.schedule_owner(one.principal.as_ref(), &one.from) {
+        Principal::Anonymous if access.has_accounts() => one.ip.map(network) == Some(network(by.ip)),
         // A generated name ends with its connection, so any writer may cancel these.
         Principal::Anonymous => one.from.eq_ignore_ascii_case(&by.name) || one.from.starts_with(UNNAMED),
         owner => owner.namespace() == by.principal.namespace(),
     };
     if !is_own && !access.is_admin(Some(&login)) {
-        let message = format!("{} has scheduled this; only {0} and operators can cancel it", one.from);
+        let message = format!("{} has scheduled this; only {0} and admins can cancel it", one.from);
         return Err(Refusal::new(Code::NotAllowed, message));
     }
     Ok(schedules.remove(id).is_some())

@@ -1,7 +1,6 @@
 //! Commands about clients: names, lists, and messages from one client to another.
 
 use super::context::{ask, done, gather, short_text, Call, Caller, Outcome, Result, Server};
-use super::idempotency::scoped_key;
 use super::offline::OfflineMessage;
 use super::payload;
 use crate::cluster::lists::{self, row_bytes, LOOK};
@@ -227,7 +226,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let found = find(&call, &to);
     // Accounts are the same on all servers: where somebody was last does not matter.
     let account = to.split('@').next().unwrap_or_default();
-    let once = scoped_key(call.caller.principal(), &fold(account), call.command.text("once")?)?;
+    let once = call.server.scoped_key(call.caller, &fold(account), call.command.text("once")?)?;
     let offline = || {
         OfflineMessage::new(call.caller, call.server.tenant_of(call.caller), account, payload, once.clone())
     };

@@ -1,33 +1,46 @@
 //! Scopes idempotency keys to an account and a target.
 //!
 //! Clients choose their keys, so keys are predictable. Without a scope, one account could suppress another's messages
-//! or read the cached replies to its requests.
+//! or read the cached replies to its requests. A scoped key is `SCOPE<TAB>KEY`; a client's key cannot contain a tab.
 
-use super::context::Result;
+use super::context::{Caller, Result, Server};
 use crate::access::digest;
 use hubbub_hub::once::Keys;
+use hubbub_hub::quota::network;
 use hubbub_hub::Principal;
 use std::borrow::Cow;
 
-/// Scopes the keys of publishes to a principal. The deduplication cache already separates channels.
-pub(super) fn scoped<'a>(principal: &Principal, keys: &Keys<'a>) -> Keys<'a> {
-    if *principal == Principal::Anonymous {
-        return keys.clone();
+impl Server {
+    /// Returns the scope of a caller's keys: its account, or its address. It is empty on a hub without accounts.
+    pub(super) fn key_scope(&self, caller: &Caller) -> String {
+        match (caller.principal(), &caller.client) {
+            (Principal::Anonymous, Some(client)) if !self.access.is_plain() && self.access.has_accounts() => {
+                format!("@{}", network(client.ip()))
+            }
+            (principal, _) => principal.namespace(),
+        }
     }
-    // A client's key cannot contain a tab.
-    Keys { stem: format!("{}\t{}", principal.namespace(), keys.stem).into(), ..*keys }
+
+    /// Scopes the key of a request or a direct message. The result has the same sequence number.
+    ///
+    /// # Errors
+    /// `bad-argument` if the key is malformed.
+    pub(super) fn scoped_key(
+        &self,
+        caller: &Caller,
+        target: &str,
+        key: Option<Cow<'_, str>>,
+    ) -> Result<Option<String>> {
+        let Some(key) = key else { return Ok(None) };
+        let Keys { stem, number, .. } = Keys::new(key, 0)?;
+        Ok(Some(format!("{}\t{}-{number}", self.key_scope(caller), digest(&[target, &stem]))))
+    }
 }
 
-/// Scopes the key of a request or a direct message. The result is a valid key with the same sequence number.
-///
-/// # Errors
-/// `bad-argument` if the key is malformed.
-pub(super) fn scoped_key(
-    principal: &Principal,
-    target: &str,
-    key: Option<Cow<'_, str>>,
-) -> Result<Option<String>> {
-    let Some(key) = key else { return Ok(None) };
-    let Keys { stem, number, .. } = Keys::new(key, 0)?;
-    Ok(Some(format!("{}-{number}", digest(&[&principal.namespace(), target, &stem]))))
+/// Scopes the keys of publishes. The deduplication cache already separates channels.
+pub(super) fn scoped<'a>(scope: &str, keys: &Keys<'a>) -> Keys<'a> {
+    if scope.is_empty() {
+        return keys.clone();
+    }
+    Keys { stem: format!("{scope}\t{}", keys.stem).into(), ..*keys }
 }

@@ -86,7 +86,7 @@ impl OfflineMessage {
             return Err(Refusal::new(Code::TooMany, message));
         }
 
-        if !hub.is_first(idempotency_key.as_deref(), now.instant)? {
+        if !hub.is_first(idempotency_key.as_deref(), now.instant) {
             return Ok(Vec::new());
         }
         let id = hub.channels.history.next_id(now.unix_ms, 1);

@@ -107,7 +107,8 @@ impl Server {
         acks: impl Fn(&Range<usize>) -> Vec<Ack>,
         batch: &mut Batch,
     ) -> Vec<Answered> {
-        let once: &[Keys<'_>] = &once.iter().map(|keys| scoped(caller.principal(), keys)).collect::<Vec<_>>();
+        let scope = self.key_scope(caller);
+        let once: &[Keys<'_>] = &once.iter().map(|keys| scoped(&scope, keys)).collect::<Vec<_>>();
         // Held until the messages are published, so that the same key on another thread waits.
         let mut known = self.hub.once.lock();
         let parts = known.parts(grant.name(), once, messages.items.len(), batch.now.instant);
@@ -136,7 +137,7 @@ impl Server {
         if to.servers.is_empty() {
             return false;
         }
-        let keys = scoped(caller.principal(), keys);
+        let keys = scoped(&self.key_scope(caller), keys);
         let (channel, stem, number) = (grant.name().to_owned(), keys.stem.into_owned(), keys.number);
         let question = Question::Once { channel: channel.clone(), stem: stem.clone(), number };
         // Without an id, the reply is not sent.

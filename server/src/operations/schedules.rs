@@ -135,7 +135,11 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         Refusal::bad_argument(format!("{} is not the id of a schedule; schedules lists all", quote(&text)))
     })?;
     let server = call.server;
-    let by = Canceller { name: call.caller.name.to_string(), principal: call.caller.principal().clone() };
+    let by = Canceller {
+        name: call.caller.name.to_string(),
+        ip: call.caller.client()?.ip(),
+        principal: call.caller.principal().clone(),
+    };
     let is_here = cancel_here(&server.hub, &server.access, id, &by)?;
     let to = if is_here {
         Asked { look_up: Some(LookUp::cancelled(id)), ..Asked::default() }

@@ -1,7 +1,6 @@
 //! Commands about services: request, offer, respond.
 
 use super::context::{done, gather, when_known, Call, Caller, Outcome, Result};
-use super::idempotency::scoped_key;
 use super::payload;
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
@@ -30,8 +29,7 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
                 Refusal::bad_argument(format!("timeout_ms must be from 1 to {most}, not {ms}"))
             })?,
     };
-    let once =
-        scoped_key(caller.principal(), channel_str(&service).unwrap_or(&service), command.text("once")?)?;
+    let once = server.scoped_key(caller, channel_str(&service).unwrap_or(&service), command.text("once")?)?;
     let once = once.as_deref();
     let request = NewRequest { service: &service, payload, within, re: command.id, turn: None, once };
     server.send_request(caller, &request, batch)?;

@@ -1,0 +1,75 @@
+//! The eviction order of a cache that several tenants share. Pure.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// How often all queues are checked for expired keys.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The keys of a cache, in one FIFO queue per scope. A full cache evicts from the heaviest queue, so that no scope can flush
+/// the entries of the others.
+#[derive(Debug)]
+pub(crate) struct Expiry<K> {
+    queues: HashMap<Box<str>, Queue<K>>,
+    weight: usize,
+    last_sweep: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Queue<K> {
+    /// Each key with its time of insertion and its weight.
+    keys: VecDeque<(K, Instant, usize)>,
+    weight: usize,
+}
+
+impl<K> Default for Expiry<K> {
+    fn default() -> Self {
+        Expiry { queues: HashMap::new(), weight: 0, last_sweep: None }
+    }
+}
+
+impl<K> Expiry<K> {
+    /// Returns the total weight of all keys.
+    #[cfg(test)]
+    pub(crate) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    /// Appends a key to the queue of its scope.
+    pub(crate) fn push(&mut self, scope: &str, key: K, weight: usize, now: Instant) {
+        let queue =
+            self.queues.entry(scope.into()).or_insert_with(|| Queue { keys: VecDeque::new(), weight: 0 });
+        queue.keys.push_back((key, now, weight));
+        queue.weight += weight;
+        self.weight += weight;
+    }
+
+    /// Passes to `remove` the keys that are older than `ttl`, up to a second late, and then as many as exceed `capacity`.
+    pub(crate) fn evict(&mut self, now: Instant, ttl: Duration, capacity: usize, mut remove: impl FnMut(K)) {
+        let mut pop = |queue: &mut Queue<K>| {
+            let (key, _, weight) = queue.keys.pop_front().expect("a queue with weight has a key");
+            remove(key);
+            queue.weight -= weight;
+            weight
+        };
+
+        if self.last_sweep.is_none_or(|last| now - last >= SWEEP_INTERVAL) {
+            self.last_sweep = Some(now);
+            self.queues.retain(|_, queue| {
+                while queue.keys.front().is_some_and(|(_, since, _)| now - *since > ttl) {
+                    self.weight -= pop(queue);
+                }
+                !queue.keys.is_empty()
+            });
+        }
+
+        // Evicting a sixty-fourth at once amortizes the search for the heaviest queue.
+        while self.weight > capacity {
+            let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.weight) else { return };
+            let target = queue.weight - queue.weight.div_ceil(64);
+            while queue.weight > target {
+                self.weight -= pop(queue);
+            }
+        }
+    }
+}
