@@ -245,6 +245,12 @@ impl Access {
         kind == Kind::Person && is_own() || Subject::new(kind, name).is_ok_and(is_allowed)
     }
 
+    /// Whether a caller may publish to an ordinary channel or pattern. Cheaper than [`Access::may`], which explains a refusal.
+    pub fn may_write_channel(&self, login: Option<&Login>, name: &str) -> bool {
+        let is_allowed = |subject| self.decide(&self.known.read(), login, Right::Write, &subject).is_ok();
+        self.is_plain() || Subject::new(Kind::Channel, name).is_ok_and(is_allowed)
+    }
+
     /// The rule by which a caller may do something, or the one by which it may not.
     fn decide<'a>(
         &self,

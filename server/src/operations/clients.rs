@@ -36,7 +36,7 @@ pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
 }
 
 impl Server {
-    /// Renames a client, and notifies those that share a channel with it.
+    /// Renames a client, and notifies the subscribers of its channels, as far as it may write to them.
     pub fn rename(&self, caller: &mut Caller, name: ClientName, batch: &mut Batch) -> Result<()> {
         let (hub, client) = (&self.hub, caller.client()?.clone());
         if name == caller.name {
@@ -48,7 +48,12 @@ impl Server {
         let mut others: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
         let mut looks = MAX_LOOKS;
         for subscription in client.subscriptions() {
-            let channel = subscription.pattern.to_channel().filter(|name| !is_hubs_own(name.as_str()));
+            // A notice is a message to the channel's subscribers, which a reader may not send.
+            let may_notify = |name: &str| {
+                !is_hubs_own(name) && self.access.may_write_channel(client.login().as_deref(), name)
+            };
+            let channel = subscription.pattern.to_channel().filter(|name| may_notify(name.as_str()));
+            batch.worked(LOOK);
             let sources = channel.and_then(|name| hub.channels.sources(name.as_str()));
             for source in sources.unwrap_or_default() {
                 let clients = source.clients(looks);

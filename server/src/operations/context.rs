@@ -198,6 +198,12 @@ impl Caller {
         }
     }
 
+    /// Returns how many of its messages may be charged to its rate limit at once.
+    #[inline]
+    pub(super) fn max_run(&self) -> usize {
+        self.rate.as_ref().map_or(usize::MAX, |rate| rate.max_run())
+    }
+
     /// Whether it may read or write something.
     pub fn may(&self, right: Right, about: About, name: &str, access: &Access) -> Result<()> {
         access.may(self.login.as_deref(), self.client.as_deref(), right, about, name)

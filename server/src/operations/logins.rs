@@ -79,6 +79,10 @@ impl Server {
         let mut caller = Caller::new(client.clone());
         // A client without rights keeps its generated name, and can still log in.
         if let Some(name) = name.filter(|_| self.access.may_something(caller.login.as_deref(), None)) {
+            // Only a subscriber's new name is sent to others.
+            if client.subscription_count() > 0 {
+                caller.spend(1, || name.as_str().len(), batch.now)?;
+            }
             self.rename(&mut caller, name, batch)?;
         }
         Ok(Reply::Hello(Box::new(HelloReply {

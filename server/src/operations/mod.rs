@@ -137,7 +137,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     let Call { server, caller, command, batch } = call;
     let has_content = match command.verb.op {
         Op::Login => return Ok(()),
-        Op::Schedule | Op::Respond | Op::Msg | Op::Create => true,
+        Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
         Op::Topic => command.value("topic").is_some(),
         Op::Welcome => command.value("text").is_some(),
         Op::Name => command.value("name").is_some(),

@@ -27,6 +27,8 @@ pub struct Grant {
     channel: Arc<Channel>,
     /// The caller's rights then: see [`crate::access::Access::stamp`].
     stamp: u64,
+    /// The longest run that the caller's rate limit allows.
+    max_run: usize,
 }
 
 impl Grant {
@@ -74,7 +76,8 @@ impl Server {
             return Err(refusal);
         }
         self.require_admitted(caller.client.as_ref())?;
-        Ok(Grant { channel: self.hub.channels.open_for(name, 0, || self.tenant_of(caller), now)?, stamp })
+        let channel = self.hub.channels.open_for(name, 0, || self.tenant_of(caller), now)?;
+        Ok(Grant { channel, stamp, max_run: caller.max_run() })
     }
 
     /// The same for an existing channel, given its exact name. `None` if there is none, or the caller may not
@@ -83,7 +86,7 @@ impl Server {
     pub fn authorize_existing(&self, caller: &Caller, name: &str) -> Option<Grant> {
         let stamp = self.access.stamp(caller.login.as_ref());
         caller.may(Right::Write, Kind::Channel, name, &self.access).ok()?;
-        Some(Grant { channel: self.hub.channels.find(name)?, stamp })
+        Some(Grant { channel: self.hub.channels.find(name)?, stamp, max_run: caller.max_run() })
     }
 
     /// How many messages may be published together.
@@ -92,7 +95,8 @@ impl Server {
         /// Bytes that a format adds to a payload at most: channel, sender, origin, id and time.
         const ENVELOPE: usize = 512;
         // A run is queued whole, and an MQTT publish with a topic alias has only eight bytes.
-        self.hub.channels.max_run(&grant.channel).min(self.hub.limits.max_queue.div_ceil(4 * ENVELOPE))
+        let fitting = self.hub.limits.max_queue.div_ceil(4 * ENVELOPE);
+        self.hub.channels.max_run(&grant.channel).min(fitting).min(grant.max_run)
     }
 
     /// Publishes a run of messages with keys. Those that were taken before are answered as the first time, and not
@@ -188,6 +192,8 @@ impl Server {
             let again = self.authorize(caller, grant.name(), batch.now)?;
             return self.publish_keyed(caller, &again, messages, once, acks, batch);
         }
+        // Authorizing has a cost too, which only the clock shows.
+        batch.ran_command();
         let Messages { items, echo, received } = messages;
         items.iter().try_for_each(|item| check_size(item.payload.raw(), item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {

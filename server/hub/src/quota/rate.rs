@@ -35,6 +35,14 @@ impl RateLimiter {
         RateLimiter { allowance, since: now, messages, bytes }
     }
 
+    /// Returns how many messages to [`take`](Self::take) at once. It admits a run whole, so a longer one would overshoot.
+    pub fn max_run(&self) -> usize {
+        match self.allowance.messages {
+            0 => usize::MAX,
+            per_second => per_second.div_ceil(10) as usize,
+        }
+    }
+
     /// Whether it can be forgotten.
     pub fn is_idle(&self, now: Instant) -> bool {
         let now = self.elapsed(now);

@@ -6,6 +6,7 @@ use super::request::Request;
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{accept_key, push_text, Decoder, Received};
 use crate::operations::{Caller, Server};
+use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Batch, Client, Farewell, Format};
 use hubbub_shared::encoding::{Encoding, Out};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -66,6 +67,8 @@ pub struct Connect {
     waiting: Vec<u8>,
     /// Whether there may be whole commands in that.
     has_commands: bool,
+    /// The charge for `waiting` and for the fragments in `decoder`.
+    lease: Lease,
     is_over: bool,
 }
 
@@ -87,6 +90,7 @@ impl Connect {
             has_commands: false,
             decoder: Decoder::default(),
             waiting: Vec::new(),
+            lease: Lease::default(),
             is_over: false,
         }
     }
@@ -102,6 +106,19 @@ impl Connect {
         let has_stopped =
             self.is_lines || batch.is_long() || self.inner.is_blocked() || self.inner.has_work();
         self.has_commands = has_stopped && !self.waiting.is_empty();
+    }
+
+    /// Charges incomplete input to the client's memory quota. Fails with `too-many` if that is used up.
+    fn charge_buffers(&mut self) -> Result<(), Refusal> {
+        self.lease = Lease::default();
+        let bytes = self.waiting.len() + self.decoder.buffered();
+        if !self.has_commands && !memory::may_hold(bytes) {
+            return Err(memory::refusal());
+        }
+        if bytes > 0 {
+            self.lease = self.client.lease_memory(bytes)?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, message: &[u8], batch: &mut Batch) {
@@ -160,8 +177,8 @@ impl Protocol for Connect {
             }
         }
         self.waiting.shrink_to((4 << 10).max(2 * self.waiting.len()));
-        if !self.has_commands && !memory::may_hold(self.waiting.len() + self.decoder.buffered()) {
-            self.server.hub.close(&self.client, Farewell::Sent(memory::refusal()), batch);
+        if let Err(refusal) = self.charge_buffers() {
+            self.server.hub.close(&self.client, Farewell::Sent(refusal), batch);
         }
         used
     }

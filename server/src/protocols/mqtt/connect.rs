@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 /// Messages in flight to a client, unless it wants fewer. A guess: enough for a line with 10 ms and 10,000 a second.
 const WINDOW: u32 = 128;
+/// The largest payload of a will (MQTT 5.0, section 3.1.3.4). It arrives before the login is checked.
+const MAX_WILL: usize = u16::MAX as usize;
 
 /// A new client.
 pub struct Connecting {
@@ -55,7 +57,8 @@ impl Connecting {
         )?;
         self.wire.is_v5 = read::is_v5(bytes);
         let mut caller = Caller::new(client.clone());
-        let read = read::read(bytes, self.wire.is_v5, server.limits_of(&caller).max_frame)?;
+        let max = (server.limits_of(&caller).max_frame + MAX_WILL).min(server.hub.limits.max_frame);
+        let read = read::read(bytes, self.wire.is_v5, max)?;
         let Some((Packet::Connect(connect), length)) = read else { return Ok(0) };
         client.begin_stream(format(self.wire));
         let has_method = connect.properties.has(AUTHENTICATION_METHOD);
@@ -81,6 +84,9 @@ impl Connecting {
     fn accept(&mut self, connect: &Connect<'_>, caller: Caller, batch: &mut Batch) -> Result<(), Failure> {
         let (client, wire, number) = (&self.client, self.wire, |id| connect.properties.number(id));
         let will = connect.will.as_ref().map(|will| self.will(will, &caller)).transpose()?;
+        if let Some(will) = &will {
+            caller.spend(1, || will.draft.bytes(), batch.now)?;
+        }
         let wanted_s =
             number(SESSION_EXPIRY).unwrap_or(if wire.is_v5 || connect.is_clean { 0 } else { u32::MAX });
         let expiry_s = wanted_s.min(MAX_SESSION_EXPIRY_S);

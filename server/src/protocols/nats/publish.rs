@@ -17,6 +17,9 @@ use std::time::Duration;
 /// How long a service may take. NATS clients do not say how long they wait. A guess.
 const WITHIN: Duration = Duration::from_secs(60);
 
+/// Subscriptions that the requests of one run may be compared with. A guess at a millisecond.
+const MAX_INBOX_LOOKUPS: usize = 10_000;
+
 impl Connection {
     /// Handles one message.
     #[inline]
@@ -69,8 +72,10 @@ impl Connection {
             }
             run.begin(subject.into(), &SUBJECTS, &self.caller, server, batch)?;
         }
+        // Each unanswered request searches all subscriptions for its inbox.
+        let is_costly = draft.reply.is_some() && run.drafts.len() * self.subs.len() > MAX_INBOX_LOOKUPS;
         run.drafts.push(draft);
-        if subject.starts_with(DISCOVERY) {
+        if is_costly || subject.starts_with(DISCOVERY) {
             self.flush(run, server, batch);
         }
         Ok(())
