@@ -108,6 +108,12 @@ impl Token {
         self.issued_by.clone().unwrap_or_else(password)
     }
 
+    /// Estimates its size in memory, in bytes.
+    pub fn bytes(&self) -> usize {
+        let rules = self.can.iter().flatten().map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
+        size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
+    }
+
     /// Returns whether it is a login session: it has all the rights of its account, and was exchanged for its password.
     pub fn is_session(&self) -> bool {
         self.can.is_none()

@@ -9,7 +9,7 @@ use crate::access::rules::sort;
 use crate::access::{hash_password, is_localhost, new_token};
 use crate::logging::audit;
 use crate::store::Job;
-use hubbub_hub::{Batch, Client, Farewell, Hub, Principal, Stamp, UNNAMED};
+use hubbub_hub::{memory, Batch, Client, Credential, Farewell, Hub, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
 use hubbub_shared::command::Command;
 use hubbub_shared::encoding::Out;
@@ -407,6 +407,11 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         issued_by: Some(issuer),
         logged_out: false,
     };
+    let own = |(_, other): &(&str, &Token)| other.account.eq_ignore_ascii_case(&account);
+    let held: usize = access.records().tokens().filter(own).map(|(_, other)| other.bytes()).sum();
+    if !memory::may_hold(held + token.bytes()) {
+        return Err(memory::refusal());
+    }
     let caller = &call.caller;
     if !access.is_admin(caller.login.as_deref())
         && !call.server.token_quota.consume(&caller.principal().namespace(), 1, call.batch.now.instant)

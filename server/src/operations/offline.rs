@@ -20,11 +20,39 @@ const MAX_PER_RECIPIENT: usize = 400;
 /// Stored messages from one sender to all recipients.
 const MAX_PER_SENDER: usize = 2_000;
 
+/// Offline messages may take this fraction of `--max-memory`, as a divisor.
+const MEMORY_SHARE: usize = 16;
+
+/// The stored messages under a key prefix, and the part of them that one sender has stored.
+#[derive(Default)]
+struct Usage {
+    messages: usize,
+    bytes: usize,
+    own_messages: usize,
+    own_bytes: usize,
+}
+
+impl Usage {
+    fn of(access: &Access, prefix: &str, tenant: Tenant) -> Usage {
+        let (mut usage, own) = (Usage::default(), tenant.id.to_string());
+        for (_, entry) in access.records().all(prefix) {
+            let Entry::Message { sender, payload, .. } = entry else { continue };
+            usage.messages += 1;
+            usage.bytes += payload.len();
+            if *sender == own {
+                usage.own_messages += 1;
+                usage.own_bytes += payload.len();
+            }
+        }
+        usage
+    }
+}
+
 /// A direct message that is about to be stored.
 pub(super) struct OfflineMessage {
     to: String,
     from: String,
-    sender: String,
+    sender: Tenant,
     payload: String,
     is_json: bool,
     idempotency_key: Option<String>,
@@ -41,7 +69,7 @@ impl OfflineMessage {
         OfflineMessage {
             to: to.to_owned(),
             from: caller.name.to_string(),
-            sender: sender.id.to_string(),
+            sender,
             payload: payload.raw().to_owned(),
             is_json: matches!(payload, Payload::Json(_)),
             idempotency_key,
@@ -70,13 +98,17 @@ impl OfflineMessage {
     fn into_changes(self, access: &Access, hub: &Hub, now: Now) -> Result<Vec<(String, Option<Entry>)>> {
         let OfflineMessage { to, from, sender, payload, is_json, idempotency_key } = self;
         let inbox = records::inbox(&to);
-        let is_own =
-            |entry: &Entry| matches!(entry, Entry::Message { sender: other, .. } if *other == sender);
-        let sent = |prefix| access.records().all(prefix).filter(|(_, entry)| is_own(entry)).count();
+        let pending = Usage::of(access, &inbox, sender);
+        let all = Usage::of(access, "inbox/", sender);
         if payload.len() > MAX_BYTES
-            || sent(&inbox) >= MAX_PER_CONVERSATION
-            || access.records().all(&inbox).count() >= MAX_PER_RECIPIENT
-            || sent("inbox/") >= MAX_PER_SENDER
+            || pending.own_messages >= MAX_PER_CONVERSATION
+            || pending.messages >= MAX_PER_RECIPIENT
+            || all.own_messages >= MAX_PER_SENDER
+            || !sender.may_hold(
+                all.own_bytes + payload.len(),
+                all.bytes,
+                hub.limits.max_memory / MEMORY_SHARE,
+            )
             || !access.has_room_for_message(now.unix_ms)
         {
             let message = format!(
@@ -90,7 +122,10 @@ impl OfflineMessage {
             return Ok(Vec::new());
         }
         let id = hub.channels.history.next_id(now.unix_ms, 1);
-        Ok(vec![(format!("{inbox}{id}"), Some(Entry::Message { from, sender, payload, is_json }))])
+        Ok(vec![(
+            format!("{inbox}{id}"),
+            Some(Entry::Message { from, sender: sender.id.to_string(), payload, is_json }),
+        )])
     }
 }
 
