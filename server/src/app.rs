@@ -445,12 +445,13 @@ async fn go_on_after_disk(store: Arc<Store>, writer: Arc<Writer>) {
     }
 }
 
-/// Spreads what admins have decided, and has every client feel it.
+/// Replicates ACL changes, and re-authorizes connected clients.
 async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
     let (mut stamp, mut next_end) = (server.access.stamp(None), None);
     loop {
         let changed = server.access.changed.listen();
         let mut batch = Batch::new(Now::read());
+        let awaiting = std::mem::take(&mut *server.awaiting_enforcement.lock());
         let news = server.access.take_news();
         if !news.is_empty() {
             server.cluster.peers.decided(&news, &mut batch);
@@ -467,6 +468,7 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
                 writer.pace(&mut batch).await;
             }
         }
+        drop(awaiting);
         writer.finish(batch).await;
         let left = next_end.map_or(LOOK_AT_CLOCK, |at_ms| {
             Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())

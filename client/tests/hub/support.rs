@@ -143,6 +143,7 @@ impl Hub {
             password: None,
             serial: 0,
             password_version: 0,
+            name_reused_ms: None,
         });
         self.decide(&records::account(name), Some(account));
         let token = new_token().unwrap();

@@ -18,14 +18,14 @@ use event_listener::Event;
 use hubbub_hub::quota::Allowance;
 use hubbub_hub::{Client, Login, Principal};
 use hubbub_shared::access::{Access as Given, Kind, Right, Rule, Subject};
-use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
+use hubbub_shared::names::{fold, is_dead, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use names::ReservedNames;
 use operator::Token;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use records::{Entry, Record, Records, Role, EVERYONE};
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -174,13 +174,17 @@ impl Access {
     /// Takes records of this server's database. Returns those that were new.
     pub fn restore(&self, records: Vec<(String, Record)>) -> Vec<(String, Record)> {
         let mut known = self.known.write();
+        // A new token changes the rights of no connection.
+        let is_neutral = |(key, record): &(String, Record)| {
+            ["used/", "inbox/", "group/"].iter().any(|kind| key.starts_with(kind))
+                || matches!(record.entry, Some(Entry::Token(_))) && known.records.at_ms(key).is_none()
+        };
+        let neutral: HashSet<_> =
+            records.iter().filter(|one| is_neutral(one)).map(|(key, _)| key.clone()).collect();
         let mut new = records;
         // The quota applies when a record is created. Dropping one here could lose a deny rule or a revocation.
         new.retain(|(key, record)| known.records.take(key, record.clone()));
-        let is_about_rights = |(key, _): &(String, Record)| {
-            !["used/", "inbox/", "group/"].iter().any(|kind| key.starts_with(kind))
-        };
-        if !new.iter().any(is_about_rights) {
+        if new.iter().all(|(key, _)| neutral.contains(key)) {
             return new;
         }
         for (key, record) in &new {
@@ -190,6 +194,10 @@ impl Access {
             let Some((who, subject)) = key.strip_prefix("rule/").and_then(|key| key.split_once('/')) else {
                 continue;
             };
+            // The hub stays closed even if only the rules of an account are left.
+            if who != EVERYONE {
+                known.reserved.insert(who);
+            }
             let Ok(subject) = subject.parse::<Subject>() else { continue };
             let access = match record.entry {
                 Some(Entry::Rule(access)) => Some(access),
@@ -354,13 +362,32 @@ impl Access {
                 if known.is_admin(login) || !self.default(&known).is_empty() {
                     return Ok(());
                 }
-                refused("channels that start with $ are for admins")
+                if first == Some("sys") {
+                    return refused("channels below $sys are for admins");
+                }
+                if self.may_read_dead_letters(&known, login, &Subject::new(Kind::Channel, pattern)?) {
+                    return Ok(());
+                }
+                refused(format!(
+                    "you may not read {pattern}; an admin can grant that with: allow NAME {pattern} read"
+                ))
             }
             Some("inbox") if !self.may_something(login, None) => self.check_any_right(login),
             Some("inbox") if tokens.next() == Some(&id) && tokens.next().is_some() => Ok(()),
             Some("inbox") => refused(format!("a client may subscribe only to its own inbox: $inbox.{id}.>")),
             _ => refused("the hub's own channels start with $sys, $dead or $inbox"),
         }
+    }
+
+    /// Whether a rule below `$dead` grants read access. Other rules, such as `>`, do not cover dead letters.
+    fn may_read_dead_letters(&self, known: &Known, login: Option<&Login>, subject: &Subject) -> bool {
+        let is_explicit = |rule: &&Rule| is_dead(&rule.subject.pattern);
+        known
+            .token_of(login)
+            .is_none_or(|can| rules::decide(can.iter().filter(is_explicit), Right::Read, subject).is_ok())
+            && (known.has_admins_account(login)
+                || rules::decide(self.rules_of(known, login).filter(is_explicit), Right::Read, subject)
+                    .is_ok())
     }
 
     /// Whether a caller may do anything at all, or read or write anything. Strangers on a hub with accounts may not.
@@ -480,7 +507,7 @@ impl Access {
         if login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(holder)) {
             return Ok(true);
         }
-        let message = format!("{name} is taken: it is the name of an account, or too similar to one");
+        let message = format!("{name} is reserved for an account with this or a similar name; log in to it, or choose another name");
         Err(Refusal::new(Code::NameTaken, message))
     }
 

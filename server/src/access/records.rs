@@ -33,6 +33,7 @@ impl fmt::Display for Role {
 
 /// A stored account.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Account {
     /// Its name, as it was spelled at creation.
     pub name: String,
@@ -46,6 +47,10 @@ pub struct Account {
     /// 0 for the first password, and a random number for each later one.
     #[serde(default)]
     pub password_version: u64,
+    /// When an earlier account of this name was deleted, in milliseconds since the Unix epoch. Older client certificates
+    /// belong to that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name_reused_ms: Option<i64>,
 }
 
 impl Account {
@@ -69,6 +74,7 @@ impl Account {
 
 /// A stored token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Token {
     /// The name of its account.
     pub account: String,

@@ -2,8 +2,7 @@
 //! their reply.
 
 use super::context::{done, in_parts, moment, short_text, Asker, Call, Caller, Outcome, Result, Server};
-use super::durable::answered;
-use super::slow::Slow;
+use super::slow::{PendingCommand, Slow};
 use crate::access::records::{self, Account, Entry, Record, Role, Token, EVERYONE};
 use crate::access::rules::sort;
 use crate::access::{hash_password, is_localhost, new_token};
@@ -12,12 +11,11 @@ use crate::store::Job;
 use hubbub_hub::{memory, Batch, Client, Credential, Farewell, Hub, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Access, Kind, Right, Rule, Subject};
 use hubbub_shared::command::Command;
-use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKENS, MAX_TOKENS_PER_DAY, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES,
     MIN_PASSWORD,
 };
-use hubbub_shared::names::{client_str, quote, ClientName};
+use hubbub_shared::names::{client_str, is_dead, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
@@ -25,8 +23,7 @@ use hubbub_shared::reply::{
 use hubbub_store::{Error, Transaction};
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::atomic::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The longest password. A guess: hashing takes as long for this.
 const MAX_PASSWORD: usize = 1_000;
@@ -35,18 +32,18 @@ impl Server {
     /// Has records written that other servers have sent.
     pub fn keep_records(&self, records: Vec<(String, Record)>) {
         if let Some(store) = &self.store {
-            store.write(Box::new(Decided { records, reply: None }));
+            store.write(Box::new(Decided { records, waiter: None }));
         }
     }
 }
 
-/// Takes decisions, and replies when they are on disk. A key without an entry is deleted.
+/// Applies changes, and replies when they are committed and enforced on this server. A key without an entry is deleted.
 pub(super) fn decide(
     asker: Asker<'_>,
     changes: Vec<(String, Option<Entry>)>,
     reply: Reply,
 ) -> Result<Outcome> {
-    let Asker { server, caller, id, batch } = asker;
+    let Asker { server, caller, batch, .. } = asker;
     let Some(store) = &server.store else {
         let message =
             "this server has no database, so it would forget this; start it without --database=false";
@@ -73,15 +70,32 @@ pub(super) fn decide(
         }
         server.access.apply(changes, now_ms)
     };
+    let acl_version = server.access.stamp(None);
     let mut records = apply(changes);
     if may_revoke {
         let orphans = server.access.records().orphaned_tokens();
         records.extend(apply(orphans.iter().flat_map(|id| token_deletion(id)).collect()));
     }
-    client.pending_commands.fetch_add(1, Ordering::AcqRel);
-    let reply = Some((client, id.map(Into::into), reply));
-    store.write(Box::new(Decided { records, reply }));
-    Ok(Outcome::Later)
+
+    // The caller's next command waits too, so that it cannot reach a client that this one has revoked.
+    let enforcement = Arc::new(PendingCommand::new(&client));
+    let is_enforcing = Arc::downgrade(&enforcement);
+    if acl_version != server.access.stamp(None) {
+        server.awaiting_enforcement.lock().push(enforcement);
+        server.access.changed.notify(usize::MAX);
+    }
+
+    let committed = Arc::new(OnceLock::new());
+    store.write(Box::new(Decided {
+        records,
+        waiter: Some((committed.clone(), PendingCommand::new(&client))),
+    }));
+    let mut reply = Some(reply);
+    Ok(Outcome::Unfinished(Box::new(move |_| {
+        let result = committed.get().filter(|_| is_enforcing.strong_count() == 0)?.clone();
+        let reply = reply.take()?;
+        Some(result.map(|()| Outcome::Reply(reply)))
+    })))
 }
 
 fn token_deletion(id: &str) -> [(String, Option<Entry>); 2] {
@@ -116,12 +130,14 @@ fn describe_change(old: Option<&Entry>, new: Option<&Entry>) -> Option<String> {
 /// Records on their way to the disk.
 struct Decided {
     records: Vec<(String, Record)>,
-    reply: Option<(Arc<Client>, Option<Box<str>>, Reply)>,
+    /// Receives the result of the commit, and unblocks the client that waits for it.
+    waiter: Option<(Arc<OnceLock<Result<()>>>, PendingCommand)>,
 }
 
 impl Job for Decided {
     fn writes_acl(&self) -> bool {
-        self.records.iter().any(|(key, _)| crate::store::is_acl_key(key))
+        let is_revocation = |key: &str, record: &Record| key.starts_with("token/") && record.entry.is_none();
+        self.records.iter().any(|(key, record)| crate::store::is_acl_key(key) || is_revocation(key, record))
     }
 
     fn bytes(&self) -> usize {
@@ -136,17 +152,13 @@ impl Job for Decided {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, result: Result<()>, hub: &Hub, batch: &mut Batch) {
-        let Some((client, id, reply)) = self.reply else { return };
-        match result {
-            Ok(()) => hub.tell(&client, &Out::Ok(id.as_deref(), &reply), 0, batch),
-            Err(refusal) => {
-                let message =
-                    format!("in force, but a restart of this server forgets it: {}", refusal.message);
-                hub.refuse(&client, id.as_deref(), &Refusal::new(refusal.code, message), batch)
-            }
-        };
-        answered(&client, hub);
+    fn finish(self: Box<Self>, result: Result<()>, hub: &Hub, _: &mut Batch) {
+        let Some((committed, _pending)) = self.waiter else { return };
+        let _ = committed.set(result.map_err(|refusal| {
+            let message = format!("in force, but a restart of this server forgets it: {}", refusal.message);
+            Refusal::new(refusal.code, message)
+        }));
+        hub.counters.replies.add(1);
     }
 }
 
@@ -263,11 +275,22 @@ fn edited_account(server: &Server, name: &str, is_new: bool, role: Option<Role>)
         let bare = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_ascii_lowercase();
         let wanted = bare(name);
         if let Some(other) = server.access.records().accounts().find(|other| bare(&other.name) == wanted) {
-            let message = format!("the account {} exists already; use account change to edit it", other.name);
+            let message = format!(
+                "the account {} has this name or a similar one; choose another, or use account change",
+                other.name
+            );
             return Err(Refusal::new(Code::NameTaken, message));
         }
         let serial = fastrand::u64(1..);
-        Account { name: name.to_owned(), role: Role::User, password: None, serial, password_version: 0 }
+        let name_reused_ms = server.access.records().at_ms(&records::account(name));
+        Account {
+            name: name.to_owned(),
+            role: Role::User,
+            password: None,
+            serial,
+            password_version: 0,
+            name_reused_ms,
+        }
     } else {
         existing(server, name)?
     };
@@ -340,7 +363,7 @@ fn own(caller: &Caller) -> Option<Arc<str>> {
 pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
     let nobody = || Refusal::new(Code::NotAllowed, "you have no account; log in first");
     let account = own(call.caller).ok_or_else(nobody)?;
-    if call.caller.principal().token().is_some() {
+    if !matches!(call.caller.principal(), Principal::Account(_, Credential::Password(_))) {
         return Err(Refusal::new(Code::NotAllowed, "log in with your password to change it"));
     }
     let password = call.command.required("password")?;
@@ -373,7 +396,12 @@ fn may_manage_tokens(call: &Call<'_>, account: &str) -> Result<()> {
     if is_own && access.password(account).is_some() && !access.is_narrow(login) {
         return Ok(());
     }
-    access.may_operate(login, "a token of another account")
+    let what = if is_own {
+        "managing tokens with a narrow token or without a password"
+    } else {
+        "a token of another account"
+    };
+    access.may_operate(login, what)
 }
 
 fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
@@ -461,8 +489,9 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     if !who.eq_ignore_ascii_case(EVERYONE) {
         existing(server, &who)?;
     }
-    if subject.kind == Kind::Channel && subject.pattern.starts_with('$') {
-        return Err(Refusal::new(Code::BadChannel, "channels that start with $ have rules of their own"));
+    if subject.kind == Kind::Channel && is_hubs_own(&subject.pattern) && !is_dead(&subject.pattern) {
+        let message = "of the channels that start with $, only those below $dead can have rules";
+        return Err(Refusal::new(Code::BadChannel, message));
     }
     let key = records::rule(&who, &subject.to_string());
     check_rule_count(server, &who, access.map(|_| &key).into_iter())?;
@@ -580,7 +609,12 @@ fn banned(command: &Command<'_>) -> Result<String> {
     let whom = command.required("whom")?;
     match whom.parse::<IpAddr>() {
         Ok(addr) => Ok(addr.to_canonical().to_string()),
-        Err(_) => client_str(&whom).map(str::to_owned),
+        Err(_) => client_str(&whom).map(str::to_owned).map_err(|_| {
+            Refusal::new(
+                Code::BadName,
+                format!("{} is neither an account nor a single IP address", quote(&whom)),
+            )
+        }),
     }
 }
 

@@ -2,6 +2,7 @@
 //! servers.
 
 use super::passwords::Passwords;
+use super::slow::PendingCommand;
 use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
@@ -42,6 +43,8 @@ pub struct Server {
     pub(super) token_quota: WindowQuota,
     /// The bytes of dead letters that each read-only account has stored.
     pub(super) dead_letter_quota: WindowQuota,
+    /// The commands that have changed the ACLs since connected clients were last re-authorized.
+    pub awaiting_enforcement: Mutex<Vec<Arc<PendingCommand>>>,
     /// The password verifier and login throttle.
     pub passwords: Passwords,
     /// The disk, unless the server keeps everything in memory.
@@ -72,6 +75,7 @@ impl Server {
             quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES),
+            awaiting_enforcement: Mutex::default(),
             passwords: Passwords::default(),
             hub,
             services,

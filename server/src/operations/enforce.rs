@@ -8,10 +8,14 @@ use hubbub_shared::encoding::Out;
 use hubbub_shared::names::{ClientName, Pattern};
 use std::sync::Arc;
 
+/// The cost of one authorization, in the batch's unit of work. A guess at two microseconds.
+const AUTHORIZATION: usize = 512;
+
 impl Server {
     /// Re-authorizes a client's subscriptions, and ends those that are denied now.
     pub fn enforce_subscriptions(&self, client: &Arc<Client>, batch: &mut Batch) {
         for subscription in client.subscriptions() {
+            batch.worked(AUTHORIZATION);
             if self.may_subscribe(client, std::slice::from_ref(&subscription)).is_ok() {
                 self.regroup(client, &subscription, batch);
             } else {
@@ -31,6 +35,7 @@ impl Server {
         let Server { hub, access, .. } = self;
         let login = client.login();
         let now_ms = batch.now.unix_ms;
+        batch.worked(AUTHORIZATION);
         let standing = match &login {
             Some(login) => access.standing(login, Some(client.ip()), now_ms),
             None => access.may_connect(client.ip(), now_ms),

@@ -35,7 +35,7 @@ pub use logins::Check;
 pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages};
 pub use server::DEFAULT_DRAIN;
-pub use slow::Slow;
+pub use slow::{PendingCommand, Slow};
 
 pub use crate::services::NewRequest;
 

@@ -25,8 +25,7 @@ impl<T: Send + 'static> Slow<T> {
         static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
         let turn = Turn { caller: client.tenant().id, is_long: false };
         let result = Arc::<Mutex<Option<T>>>::default();
-        client.pending_commands.fetch_add(1, Ordering::AcqRel);
-        let (done, pending) = (result.clone(), PendingCommand(client.clone()));
+        let (done, pending) = (result.clone(), PendingCommand::new(client));
         let ticket = pool.submit(turn, NEXT.fetch_add(1, Ordering::Relaxed), move |cancelled| {
             // The result is delivered here, so the pool must not queue an outcome.
             cancelled.set();
@@ -47,8 +46,15 @@ impl<T: Send + 'static> Slow<T> {
     }
 }
 
-/// Unblocks a client when its work ends or is cancelled.
-struct PendingCommand(Arc<Client>);
+/// Blocks a client's unfinished command until it is dropped.
+pub struct PendingCommand(Arc<Client>);
+
+impl PendingCommand {
+    pub(super) fn new(client: &Arc<Client>) -> PendingCommand {
+        client.pending_commands.fetch_add(1, Ordering::AcqRel);
+        PendingCommand(client.clone())
+    }
+}
 
 impl Drop for PendingCommand {
     fn drop(&mut self) {

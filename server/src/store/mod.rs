@@ -47,7 +47,7 @@ pub trait Job: Send {
     fn adds(&self) -> Vec<Adds> {
         Vec::new()
     }
-    /// Returns whether it writes an account, a rule or a ban.
+    /// Returns whether it writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
         false
     }
