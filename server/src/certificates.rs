@@ -145,6 +145,12 @@ pub fn name(certificate: &CertificateDer<'_>) -> Option<String> {
     })
 }
 
+/// Returns the start of a certificate's validity, in seconds since the Unix epoch.
+pub fn not_before(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let certificate = Certificate::from_der(certificate).ok()?;
+    Some(certificate.tbs_certificate().validity().not_before.to_unix_duration().as_secs())
+}
+
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes));

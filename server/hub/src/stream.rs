@@ -41,8 +41,8 @@ pub trait Stream: Send + Sync {
         false
     }
 
-    /// The name in the certificate with which the other side has proven who it is, if it has.
-    fn peer_name(&self) -> Option<String> {
+    /// Returns the name in the peer's verified certificate, and the start of its validity in seconds since the Unix epoch.
+    fn peer_identity(&self) -> Option<(String, u64)> {
         None
     }
 }

@@ -186,9 +186,10 @@ impl Stream for Detecting {
         self.session().is_some()
     }
 
-    fn peer_name(&self) -> Option<String> {
+    fn peer_identity(&self) -> Option<(String, u64)> {
         let session = self.session()?.lock();
-        certificates::name(session.tls.peer_certificates()?.first()?)
+        let certificate = session.tls.peer_certificates()?.first()?;
+        certificates::name(certificate).zip(certificates::not_before(certificate))
     }
 }
 

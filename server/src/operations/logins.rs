@@ -2,6 +2,7 @@
 
 use super::context::{default_name, in_parts, Call, Caller, Outcome, Result, Server};
 use super::passwords::Verification;
+use crate::access::records::Account;
 use crate::logging::audit;
 use hubbub_hub::{new_name, Batch, Client, Credential, Login, Principal, Stream, UNNAMED};
 use hubbub_shared::names::ClientName;
@@ -49,7 +50,7 @@ impl Server {
         if let Some(login) = self.access.token(secret) {
             return self.accept_audited(client, login, "token", batch).map(|()| None);
         }
-        let message = "that token is not known here, or it was revoked; an admin's is in operator.token in the data folder";
+        let message = "that token is unknown or was revoked; log in with NAME PASSWORD, or with the token in the server's operator.token";
         let refusal = Refusal::new(Code::NotAllowed, message);
         audit::login_failed(client, "token", None, &refusal);
         Err(refusal)
@@ -64,8 +65,12 @@ impl Server {
         batch: &mut Batch,
     ) -> Result<()> {
         let account = login.account().map(str::to_owned);
-        self.accept(client, login, batch)
-            .inspect_err(|refusal| audit::login_failed(client, method, account.as_deref(), refusal))
+        self.accept(client, login, batch).inspect_err(|refusal| {
+            // A full quota is no attack.
+            if refusal.code != Code::TooMany {
+                audit::login_failed(client, method, account.as_deref(), refusal);
+            }
+        })
     }
 
     /// Gives a client the name that it wants, and replies to its `hello`.
@@ -101,9 +106,16 @@ impl Server {
 
     /// Logs a client in whose TLS certificate names an account. Returns whether it did.
     pub fn recognise(&self, client: &Arc<Client>, batch: &mut Batch) -> bool {
-        let Some(name) = client.stream().and_then(Stream::peer_name) else { return false };
-        let Some(account) = self.access.records().account_id(&name) else {
-            let refusal = Refusal::new(Code::NotAllowed, "the certificate names no account");
+        let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
+            return false;
+        };
+        let is_current =
+            |account: &&Account| account.name_reused_ms.is_none_or(|ms| ms < 1000 * not_before_s as i64);
+        let account = self.access.records().account(&name).filter(is_current).map(Account::id);
+        let Some(account) = account else {
+            let message =
+                "the certificate names no account, or predates the deletion of an account of this name";
+            let refusal = Refusal::new(Code::NotAllowed, message);
             audit::login_failed(client, "certificate", Some(&name), &refusal);
             return false;
         };
