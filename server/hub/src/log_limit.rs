@@ -9,21 +9,34 @@ const MOST: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// What was logged recently.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct LogLimit {
+    /// The factor by which the window, and the lines in it, exceed the default.
+    burst: u32,
     since: Option<Instant>,
     logged: u32,
     left_out: u64,
 }
 
+impl Default for LogLimit {
+    fn default() -> Self {
+        LogLimit::with_burst(1)
+    }
+}
+
 impl LogLimit {
+    /// Creates a limit that allows the lines of so many seconds at once.
+    pub fn with_burst(seconds: u32) -> LogLimit {
+        LogLimit { burst: seconds, since: None, logged: 0, left_out: 0 }
+    }
+
     /// Whether to log one more line, and if so, how many were left out before it.
     pub fn one_more(&mut self, now: Instant) -> Option<u64> {
-        if self.since.is_none_or(|since| now.saturating_duration_since(since) >= WINDOW) {
+        if self.since.is_none_or(|since| now.saturating_duration_since(since) >= WINDOW * self.burst) {
             self.since = Some(now);
             self.logged = 0;
         }
-        if self.logged == MOST {
+        if self.logged == MOST * self.burst {
             self.left_out += 1;
             return None;
         }

@@ -6,13 +6,20 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+/// The seconds of log lines that a burst of failed logins may use at once.
+const BURST_S: u32 = 60;
+
 /// One limit per method, and per method for throttled attempts, so that cheap failures cannot mask password guesses.
 static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
 
 /// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
 pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, refusal: &Refusal) {
     let kind = (method, refusal.code == Code::RateLimited);
-    let Some(left_out) = LIMITS.lock().entry(kind).or_default().one_more(Instant::now()) else { return };
+    let Some(left_out) =
+        LIMITS.lock().entry(kind).or_insert_with(|| LogLimit::with_burst(BURST_S)).one_more(Instant::now())
+    else {
+        return;
+    };
     log::warn!(
         addr:% = client.ip(), account = account.unwrap_or("-"), method, protocol = client.format().name,
         reason:% = refusal, left_out;

@@ -79,6 +79,10 @@ impl Passwords {
             }
             if is_suspect {
                 std::thread::sleep(TARPIT_DELAY);
+            } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
+                // The attack began after this attempt was queued. Its retry goes to the tarpit.
+                let message = "too many failed logins to this account; try again in a second";
+                return Err(Refusal::new(Code::RateLimited, message).retry_after(Duration::from_secs(1)));
             }
             let is_correct = matches_password(&password, hash.as_deref());
             throttle.lock().finish(&attempt, is_correct, Instant::now())?;
