@@ -261,7 +261,7 @@ fn tell_ready(
     for (name, addr) in &serving.legacy {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for clients of the {name} system");
     }
-    if !addr.ip().is_loopback() && !has_accounts {
+    if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure) && !has_accounts {
         match config.insecure {
             true => {
                 log::warn!(addr:% = addr; "anyone who reaches this address may use the hub: there is no account")
@@ -531,13 +531,17 @@ async fn publish_scheduled(server: Arc<Server>, writer: Arc<Writer>, begins_in: 
         let sooner = server.scheduled.listen();
         let mut batch = Batch::new(Now::read());
         let now = batch.now;
-        let next = server.publish_due(&mut batch);
+        let pause = server.publish_due(&mut batch);
         let is_long = batch.is_long();
         writer.finish(batch).await;
+        if !pause.is_zero() {
+            rt::sleep(pause).await;
+        }
         if is_long {
             rt::turn_of_long_work().await;
             continue;
         }
+        let next = server.hub.schedules.lock().next_due();
         let left = next.map_or(LOOK_AT_CLOCK, |due_ms| {
             Duration::from_millis(u64::try_from(due_ms - now.unix_ms).unwrap_or_default())
         });

@@ -55,7 +55,7 @@ pub use message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};
 pub use principal::{AccountId, Credential, Principal};
 pub use remote::{Remote, Share};
 pub use schedules::{Scheduled, Schedules};
-pub use size::check_size;
+pub use size::{check_size, escaped_len};
 pub use stream::Stream;
 pub use sys_event::SysEvent;
 pub use time::{seconds, Now, Stamp};

@@ -47,7 +47,7 @@ fn check_large(parts: [&str; 2], max: usize) -> Result<(), Refusal> {
 }
 
 /// Returns an upper bound of the bytes of `text` in a JSON string or a text line.
-fn escaped_len(text: &str) -> usize {
+pub fn escaped_len(text: &str) -> usize {
     let (mut bytes, mut previous) = (0, ' ');
     for c in text.chars() {
         bytes += match c {

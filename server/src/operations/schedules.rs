@@ -7,11 +7,12 @@
 use super::context::{ask, ask_disk, gather, moment, Asker, Call, Caller, Outcome, Result, Server};
 use super::durable::Durable;
 use super::{check_headers, payload, Messages};
+use crate::access::records::Token;
 use crate::cluster::questions::Question;
 use crate::cluster::schedules::{self, cancel as cancel_here, Canceller};
 use crate::services::{Answers, Asked, LookUp};
 use chrono::Local;
-use hubbub_hub::check_size;
+use hubbub_hub::{check_size, escaped_len};
 use hubbub_hub::{Batch, Item, Publisher, Reach, Scheduled, Stamp};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::clock;
@@ -24,6 +25,10 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply, ScheduleReply};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The rate at which schedules that are due together are published. A guess at what a subscriber can read.
+const BYTES_PER_SECOND: f64 = 10e6;
 
 pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
     let Call { server, caller, command, batch } = call;
@@ -36,7 +41,13 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
     }
     caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
     let due_ms = due(&command.required("at")?, batch.now.unix_ms)?;
-    if let Some(expires_ms) = server.access.expiry(caller.principal()).filter(|at_ms| *at_ms <= due_ms) {
+    // The schedules of a login session outlive it.
+    let is_session = |id| server.access.records().token(id).is_some_and(Token::is_session);
+    let expiry = server
+        .access
+        .expiry(caller.principal())
+        .filter(|_| !caller.principal().token().is_some_and(is_session));
+    if let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) {
         let message = format!(
             "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
             Stamp::of(expires_ms)
@@ -171,12 +182,15 @@ fn not_cancelled(id: MessageId, from: Answers<'_>) -> Refusal {
 }
 
 impl Server {
-    /// Publishes what is due, until the batch is long. Returns when the next is due, if there is any.
-    pub fn publish_due(&self, batch: &mut Batch) -> Option<i64> {
+    /// Publishes schedules that are due, until the batch is long. Returns how long to pause, so that subscribers can read
+    /// them before more are queued.
+    pub fn publish_due(&self, batch: &mut Batch) -> Duration {
         let now_ms = batch.now.unix_ms;
         let mut places = std::mem::take(&mut self.hub.schedules.lock().left_on_disk);
-        while !batch.is_long() {
+        let mut bytes = 0;
+        while !batch.is_long() && bytes < self.hub.limits.max_queue / 8 {
             let Some(one) = self.hub.schedules.lock().take_due(now_ms) else { break };
+            bytes += escaped_len(&one.payload) + one.headers.as_deref().map_or(0, escaped_len);
             match self.publish_scheduled(&one, batch) {
                 Ok(true) => places.push(one.id.place),
                 Ok(false) => {}
@@ -196,7 +210,7 @@ impl Server {
         if let Some(disk) = self.services.archive.get().filter(|_| !places.is_empty()) {
             disk.look_up(NOBODY, LookUp::Unschedule(places));
         }
-        self.hub.schedules.lock().next_due()
+        Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)
     }
 
     /// Cancels the schedules whose principal was revoked, or whose address was banned.
