@@ -30,7 +30,7 @@ pub fn serve(server: &Server, client: &Arc<Client>, batch: &mut Batch) -> Box<dy
     let reason = match server.request(client, &request, batch) {
         Ok(()) => "answered",
         Err(refusal) => {
-            log::warn!(error = refusal.message.as_ref(); "no points for a client of the points system");
+            log::debug!(error = refusal.message.as_ref(); "no points for a client of the points system");
             "no points to send"
         }
     };

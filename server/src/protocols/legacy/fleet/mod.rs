@@ -47,6 +47,9 @@ impl Tester {
     fn line(&mut self, line: &[u8], batch: &mut Batch) {
         batch.worked(LINE);
         self.last_sign = Some(batch.now.instant);
+        if let Err(refusal) = self.fleet.authorize(&self.seat) {
+            return self.end(Farewell::Sent(refusal), "it may not publish reports", batch);
+        }
         let verdict = match Line::parse(line) {
             Ok(line) => self.fleet.said(&self.seat, line, batch),
             Err(why) => Verdict::Nonsense(why),

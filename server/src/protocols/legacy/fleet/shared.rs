@@ -11,6 +11,7 @@ use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::fleet::{Report, REPORTS};
 use hubbub_shared::names::quote;
+use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
@@ -85,6 +86,11 @@ impl Fleet {
             log_limit: LogLimit::default(),
         };
         Arc::new(Fleet { server, data_dir, state: Mutex::new(state) })
+    }
+
+    /// Checks that a client may take part, which needs write access to the channel of the reports.
+    pub fn authorize(&self, seat: &Seat) -> Result<(), Refusal> {
+        seat.caller.may(Right::Write, Kind::Channel, REPORTS, &self.server.access)
     }
 
     /// Handles a valid line.
@@ -181,7 +187,7 @@ impl Fleet {
             aborted = report.aborted, seconds = report.seconds;
             "{}", report.headline()
         );
-        if let Err(refusal) = seat.caller.may(Right::Write, Kind::Channel, REPORTS, &self.server.access) {
+        if let Err(refusal) = self.authorize(&seat) {
             return log::warn!(run = report.run.as_str(); "the report is not stored: {refusal}");
         }
         // Keep the channel, so that its history has the last reports.
