@@ -342,6 +342,10 @@ impl Writer {
                 .extend(jobs.iter().filter(|_| error.kind == Kind::Unsure).filter_map(|job| job.doubt()));
         }
         if written.is_ok() && jobs.iter().any(|job| job.writes_acl()) {
+            // SQLite silently ignores a lost or damaged log, which must not undo a revocation.
+            if let Err(error) = self.saver.database.checkpoint() {
+                log::warn!("cannot checkpoint the database: {error}");
+            }
             if let Err(error) = self.marker.set(Flag::HasAcl) {
                 log::warn!("cannot write {}: {error}", self.marker.path().display());
             }

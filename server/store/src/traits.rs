@@ -73,6 +73,10 @@ pub trait Database: Send {
     /// Deletes messages of kept channels that are too old or too many, and those of deleted channels: at most `most` in
     /// one transaction, and fewer if they are large. Returns whether there is more to do: call it again then.
     fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error>;
+    /// Copies committed changes from the write-ahead log into the main file, as far as running reads allow.
+    fn checkpoint(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
     /// The server stops. Call it last.
     fn finish(&mut self) -> Result<(), Error>;
 }

@@ -62,6 +62,10 @@ impl Sqlite {
 
     fn open_with(folder: &Path, may_create: bool) -> Result<Sqlite, Error> {
         let files = Files::new(folder);
+        // Checked first: SQLite deletes the write-ahead log of an empty file, and a lock file marks the folder as used.
+        if !may_create && !files.database.metadata().is_ok_and(|file| file.len() > 0) {
+            return Err(missing(&files));
+        }
         let lock = files.lock()?;
         let connection = connect(&files, may_create)?;
         // `active` only grows with `last_place`, so this reads few rows.
@@ -132,6 +136,11 @@ impl Database for Sqlite {
         Box::new(transaction).commit()
     }
 
+    fn checkpoint(&mut self) -> Result<(), Error> {
+        let result = self.connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+        result.map_err(|error| self.memory.files.explain(error))
+    }
+
     fn finish(&mut self) -> Result<(), Error> {
         let finish = |_: &rusqlite::Row<'_>| Ok(());
         let finished = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], finish);
@@ -190,12 +199,8 @@ fn clean(transaction: &mut SqliteTransaction<'_>, now_ms: i64, most: usize) -> r
 
 /// Opens the file, creates or upgrades its tables, and looks for damage.
 fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
-    let missing = || Error::new(Kind::Damaged, format!("{} is missing or empty", files.database.display()));
     if may_create {
         files.create()?;
-    } else if !files.database.metadata().is_ok_and(|file| file.len() > 0) {
-        // Checked before opening, because SQLite deletes the write-ahead log of an empty file.
-        return Err(missing());
     }
 
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
@@ -209,7 +214,7 @@ fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let is_new = check_owner(&connection, files)? == 0;
     if is_new && !may_create {
-        return Err(missing());
+        return Err(missing(files));
     }
     let bytes = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let bytes: i64 = connection.query_row(bytes, [], |row| row.get(0))?;
@@ -221,8 +226,25 @@ fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
     connection.set_prepared_statement_cache_capacity(64);
     schema::upgrade(&connection, STEPS)?;
     check_integrity(&connection, "PRAGMA integrity_check(access)")?;
+    check_orphans(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     Ok(connection)
+}
+
+fn missing(files: &Files) -> Error {
+    Error::new(Kind::Damaged, format!("{} is missing or empty", files.database.display()))
+}
+
+/// Refuses messages whose channel id is not yet assigned: a new channel would get that id, and with it their contents.
+fn check_orphans(connection: &Connection) -> Result<(), Error> {
+    let select =
+        "SELECT ifnull((SELECT max(channel) FROM message), 0) > ifnull((SELECT max(id) FROM channel), 0)";
+    if connection.query_row(select, [], |row| row.get(0))? {
+        let message = "some messages belong to no channel; remove them with \
+            DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)";
+        return Err(Error::new(Kind::Damaged, message));
+    }
+    Ok(())
 }
 
 fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
