@@ -12,6 +12,7 @@ use crate::cluster::questions::Question;
 use crate::cluster::schedules::{self, cancel as cancel_here, Canceller};
 use crate::services::{Answers, Asked, LookUp};
 use chrono::Local;
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{check_size, escaped_len};
 use hubbub_hub::{Batch, Item, Publisher, Reach, Scheduled, Stamp};
 use hubbub_shared::access::{Kind, Right};
@@ -208,7 +209,7 @@ impl Server {
             }
         }
         if let Some(disk) = self.services.archive.get().filter(|_| !places.is_empty()) {
-            disk.look_up(NOBODY, LookUp::Unschedule(places));
+            disk.look_up(NOBODY, Tenant::default().id, LookUp::Unschedule(places));
         }
         Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)
     }

@@ -1,6 +1,7 @@
 //! Slow work for one client, done by the worker pool while the client's next commands wait. Passwords are hashed this way.
 
-use crate::services::pool::{Pool, Ticket, Turn};
+use crate::services::fair_queue::Turn;
+use crate::services::pool::{Pool, Ticket};
 use crate::supervisor;
 use hubbub_hub::Client;
 use hubbub_shared::refusal::Refusal;

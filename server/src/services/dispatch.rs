@@ -1,8 +1,9 @@
 //! The state that all services share, under one lock: providers, pending replies, and the choice of a provider for
 //! each request. Used only by [`super`].
 
+use super::fair_queue::Turn;
 use super::pending::{Answers, Finished, Pending, PendingReplies, ReplyTo, Request, What};
-use super::pool::{Pool, Turn};
+use super::pool::Pool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
 use super::{MAX_DEPARTED, POOL};

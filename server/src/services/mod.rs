@@ -3,6 +3,7 @@
 //! later, including answers from other servers.
 
 mod dispatch;
+pub mod fair_queue;
 mod pending;
 pub mod pool;
 mod remote;

@@ -5,17 +5,13 @@
 //! executor, which replies. Threads start when there is work for the first time. Dropping a [`Ticket`] cancels its
 //! work, even after it has started.
 
+use super::fair_queue::{FairQueue, Place, Turn};
 use crate::supervisor;
 use hubbub_builtin::Cancelled;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::{Condvar, Mutex};
-use std::collections::{BTreeMap, HashMap};
-use std::ops::Bound;
 use std::sync::Arc;
 
-/// The longest queue. A guess: at some milliseconds each, about as many jobs as can be done within a minute, the
-/// longest timeout of a legacy protocol.
-const MAX_WAITING: usize = 16_384;
 /// The priority of the threads. A thread that serves sockets gets nine times their share. At the lowest priority
 /// (19), work was not done in time on a machine with other busy programs.
 const NICENESS: i32 = 10;
@@ -41,14 +37,14 @@ pub struct Ticket {
 impl Ticket {
     /// Whether the work has not started.
     pub fn is_waiting(&self) -> bool {
-        self.shared.queue.lock().waiting.contains_key(&self.place)
+        self.shared.queue.lock().waiting.contains(self.place)
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.cancelled.set();
-        self.shared.queue.lock().take(self.place);
+        self.shared.queue.lock().waiting.take(self.place);
     }
 }
 
@@ -64,18 +60,6 @@ struct Shared {
     outcomes: async_channel::Sender<Outcome>,
 }
 
-/// The unit of taking turns: a caller's short jobs or its long ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Turn {
-    /// The caller.
-    pub caller: u64,
-    /// Whether the job takes long.
-    pub is_long: bool,
-}
-
-/// The key of a job: its turn, then its request, so that the jobs of one turn stay in order.
-type Place = (Turn, u64);
-
 /// Computes the reply, as JSON.
 type Work = dyn FnOnce(&Cancelled) -> Result<String, Refusal> + Send;
 
@@ -87,50 +71,12 @@ struct Job {
 /// The waiting jobs, and the state of the threads.
 #[derive(Default)]
 struct Queue {
-    waiting: BTreeMap<Place, Job>,
-    /// How many jobs wait for each turn.
-    counts: HashMap<Turn, usize>,
-    /// The last turn that was served.
-    last: Option<Turn>,
+    waiting: FairQueue<Job>,
     max_threads: usize,
     threads: usize,
     /// Threads without work.
     idle: usize,
     closed: bool,
-}
-
-impl Queue {
-    /// One turn may have at most as many waiting jobs as there are free places. So a single greedy caller gets half
-    /// of the places, two get a third each, and only about a dozen of them could fill the queue.
-    fn has_room_for(&self, turn: Turn) -> bool {
-        let own = self.counts.get(&turn).copied().unwrap_or_default();
-        own < MAX_WAITING.saturating_sub(self.waiting.len())
-    }
-
-    fn add(&mut self, place: Place, job: Job) {
-        self.waiting.insert(place, job);
-        *self.counts.entry(place.0).or_default() += 1;
-    }
-
-    fn take(&mut self, place: Place) -> Option<Job> {
-        let job = self.waiting.remove(&place)?;
-        if let Some(count) = self.counts.get_mut(&place.0) {
-            *count -= 1;
-            if *count == 0 {
-                self.counts.remove(&place.0);
-            }
-        }
-        Some(job)
-    }
-
-    /// The first job of the next turn.
-    fn next(&mut self) -> Option<(Place, Job)> {
-        let behind = |last| (Bound::Excluded((last, u64::MAX)), Bound::Unbounded);
-        let after = self.last.and_then(|last| self.waiting.range(behind(last)).next());
-        let place = *after.or_else(|| self.waiting.first_key_value())?.0;
-        self.last = Some(place.0);
-        Some((place, self.take(place)?))
-    }
 }
 
 impl Default for Pool {
@@ -157,7 +103,7 @@ impl Pool {
         work: impl FnOnce(&Cancelled) -> Result<String, Refusal> + Send + 'static,
     ) -> Result<Ticket, Refusal> {
         let mut queue = self.shared.queue.lock();
-        if !queue.has_room_for(turn) {
+        if !queue.waiting.has_room_for(turn) {
             let message = "the queue for this service is full; ask again in a moment";
             return Err(Refusal::new(Code::TooMany, message));
         }
@@ -166,7 +112,7 @@ impl Pool {
             return Err(Refusal::new(Code::Internal, "no thread could be started for the work"));
         }
         let (place, cancelled) = ((turn, request), Arc::<Cancelled>::default());
-        queue.add(place, Job { work: Box::new(work), cancelled: cancelled.clone() });
+        queue.waiting.add(place, Job { work: Box::new(work), cancelled: cancelled.clone() });
         drop(queue);
         self.shared.more.notify_one();
         Ok(Ticket { shared: self.shared.clone(), place, cancelled })
@@ -230,7 +176,7 @@ impl Shared {
             if queue.closed {
                 return None;
             }
-            if let Some(next) = queue.next() {
+            if let Some(next) = queue.waiting.pop() {
                 return Some(next);
             }
             queue.idle += 1;
@@ -243,54 +189,9 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
-
-    fn job() -> Job {
-        Job { work: Box::new(|_| Ok(String::new())), cancelled: Arc::default() }
-    }
 
     fn turn(caller: u64) -> Turn {
         Turn { caller, is_long: false }
-    }
-
-    fn order(queue: &mut Queue) -> Vec<(u64, u64)> {
-        std::iter::from_fn(|| queue.next().map(|((turn, id), _)| (turn.caller, id))).collect()
-    }
-
-    #[test]
-    fn callers_take_turns_and_each_is_served_in_order() {
-        let mut queue = Queue::default();
-        for place in [(1, 1), (1, 2), (1, 3), (1, 4), (7, 5), (u64::MAX, 6), (7, 8)] {
-            queue.add((turn(place.0), place.1), job());
-        }
-        let turns = [(1, 1), (7, 5), (u64::MAX, 6), (1, 2), (7, 8), (1, 3), (1, 4)];
-        assert_eq!(order(&mut queue), turns);
-        assert!(queue.counts.is_empty());
-    }
-
-    #[test]
-    fn short_jobs_do_not_wait_behind_long_ones_of_the_same_caller() {
-        let mut queue = Queue::default();
-        for (caller, is_long, id) in [(1, true, 1), (1, true, 2), (1, true, 3), (1, false, 4), (2, true, 5)] {
-            queue.add((Turn { caller, is_long }, id), job());
-        }
-        assert_eq!(order(&mut queue), [(1, 4), (1, 1), (2, 5), (1, 2), (1, 3)]);
-    }
-
-    #[test]
-    fn no_caller_gets_all_places() {
-        let mut queue = Queue::default();
-        let mut take_all = |caller: u64| {
-            let mut taken = 0;
-            while queue.has_room_for(turn(caller)) {
-                taken += 1;
-                queue.add((turn(caller), taken), job());
-            }
-            taken
-        };
-        assert_eq!(take_all(1), MAX_WAITING as u64 / 2);
-        assert_eq!(take_all(2), MAX_WAITING as u64 / 4);
-        assert!((3..=8).all(|caller| take_all(caller) > 0), "there is room for new callers");
     }
 
     #[test]
@@ -324,36 +225,6 @@ mod tests {
         drop((tickets, pool));
         while shared.strong_count() > 0 {
             std::thread::yield_now();
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn each_job_runs_once_and_waits_for_at_most_one_of_each_other_caller(
-            asked in proptest::collection::vec(0..5_u64, 0..60),
-            dropped in proptest::collection::vec(any::<bool>(), 60),
-        ) {
-            let mut queue = Queue::default();
-            let places: Vec<Place> = (0..).zip(&asked).map(|(id, caller)| (turn(*caller), id)).collect();
-            places.iter().for_each(|place| queue.add(*place, job()));
-            let mut left = Vec::new();
-            for ((turn, id), dropped) in places.iter().zip(dropped) {
-                if dropped {
-                    prop_assert!(queue.take((*turn, *id)).is_some());
-                } else {
-                    left.push((turn.caller, *id));
-                }
-            }
-            let served = order(&mut queue);
-            for caller in 0..5 {
-                let own: Vec<usize> = (0..served.len()).filter(|n| served[*n].0 == caller).collect();
-                prop_assert!(own.windows(2).all(|turn| turn[1] - turn[0] <= 5), "{:?}", served);
-                prop_assert!(own.windows(2).all(|turn| served[turn[0]].1 < served[turn[1]].1));
-            }
-            let mut sorted = served;
-            sorted.sort_by_key(|(_, id)| *id);
-            prop_assert_eq!(sorted, left);
-            prop_assert!(queue.counts.is_empty());
         }
     }
 }

@@ -196,8 +196,8 @@ pub fn message_bytes(message: &Message) -> usize {
 
 /// This server's disk.
 pub trait Archive: Send + Sync {
-    /// Does what it is asked. The answer comes later, with [`Services::archive_answers`].
-    fn look_up(&self, question: u64, what: LookUp);
+    /// Queues a request of the tenant with this id. The answer arrives in [`Services::archive_answers`].
+    fn look_up(&self, question: u64, tenant: u64, what: LookUp);
 }
 
 /// The servers to ask.
@@ -222,12 +222,12 @@ impl Services {
     /// Asks other servers and the disk. The answers are used when all are there, or at the deadline.
     pub fn ask(&self, hub: &Hub, new: NewQuestion<'_>, batch: &mut Batch) {
         let NewQuestion { question, to, within, reply_to, finish } = new;
-        let from = match &reply_to {
+        let (from, tenant) = match &reply_to {
             ReplyTo::Client(client, _) => {
                 client.pending_commands.fetch_add(1, Ordering::AcqRel);
-                client.name().to_string()
+                (client.name().to_string(), client.tenant().id)
             }
-            ReplyTo::Server(server, _) => server.name().to_string(),
+            ReplyTo::Server(server, _) => (server.name().to_string(), server.key()),
         };
         let outlives_client = matches!(to.look_up, Some(LookUp::Schedule(_)));
         let question_to = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
@@ -251,7 +251,7 @@ impl Services {
             dispatch.pending.add(pending).0
         };
         if let Some((archive, what)) = archive {
-            archive.look_up(id, what);
+            archive.look_up(id, tenant, what);
         }
         let payload = Payload::Json(question);
         let request = RemoteRequest { id, service: ASK_SERVER, from: &from, payload, within };
@@ -259,6 +259,11 @@ impl Services {
             let remote: Arc<dyn Remote> = server.clone();
             batch.write_to(&remote, |out| server.push_request(&request, out));
         }
+    }
+
+    /// Whether a question still waits for the disk. It does not after its deadline, or once its client has left.
+    pub fn awaits_archive(&self, id: u64) -> bool {
+        self.dispatch.lock().pending.get(id, ARCHIVE).is_some()
     }
 
     /// Handles the disk's answer to a question.

@@ -30,12 +30,15 @@ pub struct OnDisk {
 }
 
 impl Archive for OnDisk {
-    fn look_up(&self, question: u64, what: LookUp) {
+    fn look_up(&self, question: u64, tenant: u64, what: LookUp) {
         let (services, server) = (self.services.clone(), self.server);
         if let LookUp::Schedule(_) | LookUp::Unschedule(_) | LookUp::Import(_) = what {
             return self.store.write(Box::new(Change { what, question, services, server, added: 0 }));
         }
-        self.store.read(move |reader| -> Then {
+        self.store.read_for(tenant, move |reader| -> Then {
+            if !services.awaits_archive(question) {
+                return Box::new(|_, _| {});
+            }
             let answer = find(reader, &what, server).map_err(|error| {
                 log::error!("cannot read from the database: {error}");
                 Refusal::new(

@@ -18,7 +18,9 @@ pub use saver::{as_stored, save_channel};
 pub use values::keep_values;
 
 use crate::data_dir::{Flag, Marker};
+use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::order::End;
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{memory, Batch, Hub, Now, Restored, Retention, Scheduled, Topic};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::Refusal;
@@ -28,7 +30,7 @@ use hubbub_store::{
 };
 use parking_lot::{Condvar, Mutex};
 use saver::{NextSave, Saver};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -144,16 +146,19 @@ fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
 /// The two threads of one database.
 pub struct Store {
     shared: Arc<Shared>,
-    reads: async_channel::Sender<Read>,
+    /// One item for each of [`Shared::reads`].
+    reads: async_channel::Sender<()>,
+    next_read: AtomicU64,
     results: async_channel::Receiver<Vec<Then>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// What the writer's thread shares with others.
+/// The state that the two threads share with others.
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
+    reads: Mutex<FairQueue<Read>>,
     /// What a shared database says of itself.
     promise: Mutex<Option<Promise>>,
     /// Whether the last transaction has failed.
@@ -175,7 +180,7 @@ impl Store {
     pub fn start(database: Box<dyn Database>, marker: Marker, hub: &Arc<Hub>) -> Result<Store, Error> {
         let shared = Arc::new(Shared::default());
         let (results, received) = async_channel::unbounded();
-        let (reads, to_read) = async_channel::unbounded::<Read>();
+        let (reads, to_read) = async_channel::unbounded();
         let reader = database.reader()?;
         let wake = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
@@ -189,8 +194,10 @@ impl Store {
             doubts: Vec::new(),
             results: results.clone(),
         };
+        let queue = shared.clone();
         let read = move || {
-            while let Ok(read) = to_read.recv_blocking() {
+            while to_read.recv_blocking().is_ok() {
+                let Some((_, read)) = queue.reads.lock().pop() else { continue };
                 let _ = results.send_blocking(vec![read(&*reader)]);
             }
         };
@@ -201,7 +208,13 @@ impl Store {
                 .expect("the system has room for a thread")
         };
         let threads = vec![thread("store", Box::new(|| writer.run())), thread("read", Box::new(read))];
-        Ok(Store { shared, reads, results: received, threads: Mutex::new(threads) })
+        Ok(Store {
+            shared,
+            reads,
+            next_read: AtomicU64::new(0),
+            results: received,
+            threads: Mutex::new(threads),
+        })
     }
 
     /// Submits something to write.
@@ -234,10 +247,17 @@ impl Store {
         }
     }
 
-    /// Has something read.
+    /// Runs `read` on the reader thread, and then its result on the executor.
     pub fn read(&self, read: impl FnOnce(&dyn Reader) -> Then + Send + 'static) {
+        self.read_for(Tenant::default().id, read);
+    }
+
+    /// Like [`Store::read`], for the tenant with this id. The reader thread serves tenants round-robin.
+    fn read_for(&self, tenant: u64, read: impl FnOnce(&dyn Reader) -> Then + Send + 'static) {
+        let place = (Turn { caller: tenant, is_long: false }, self.next_read.fetch_add(1, Ordering::Relaxed));
+        self.shared.reads.lock().add(place, Box::new(read));
         // The reader lives until the store is closed.
-        let _ = self.reads.try_send(Box::new(read));
+        let _ = self.reads.try_send(());
     }
 
     /// What follows from the next finished work. `None` after the store is closed.
