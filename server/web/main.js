@@ -442,7 +442,7 @@ class App {
       if (op === "unsubscribe") return (args.channels ?? [this.talk.key]).forEach((channel) => this.leave(channel.replace(/^#(?!@)/, "")));
       if (op === "login") return this.door.login({ token: args.token, name: args.name, password: args.password });
       const ok = await this.hub.request(op, op === "welcome" && !rest && verb !== "motd" ? { ...args, text: "" } : args);
-      if (op === "name") this.named(ok.name);
+      if (op === "name" && args.name) this.named(ok.name);
       else this.answer(op, { ok });
       this.look();
     } catch (error) {

@@ -12,6 +12,7 @@ use hubbub_client::Client;
 use hubbub_shared::encoding::escape::shown;
 use serde_json::value::RawValue;
 use serde_json::{json, Map, Value};
+use std::io::IsTerminal;
 
 /// What was given of some optional arguments, for a command to the hub.
 fn given<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
@@ -195,7 +196,8 @@ async fn password(globals: &Globals) -> Result<(), Failure> {
     let name = match (&globals.name, &saved) {
         (Some(name), _) => name.clone(),
         (None, Some(saved)) => saved.account.clone(),
-        (None, None) => secret::ask("Name")?,
+        (None, None) if std::io::stdin().is_terminal() => secret::ask("Name")?,
+        (None, None) => return Err(Failure::local("you are not logged in; give your account with --name")),
     };
     let old = secret::ask_secret(&format!("Old password of {}", shown(&name)))?;
     let client = globals.connect_with(Lost::End, |options| options.login(&name, old)).await?;
@@ -267,7 +269,8 @@ pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failu
     let args = match command {
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
             let asked = given([("action", Some("delete".into())), ("of", Some(id.clone()))]);
-            return globals.decide("token", asked, &format!("deleted {id}")).await;
+            let shown = if id.starts_with("tk_") { "the token" } else { &id };
+            return globals.decide("token", asked, &format!("deleted {shown}")).await;
         }
         TokenCommand::Create(args) => args,
     };

@@ -83,6 +83,12 @@ pub enum Command {
     /// List clients, servers, channels, services, groups or schedules
     #[command(subcommand, hide = true)]
     List(List),
+    /// Show your name or welcome
+    #[command(subcommand, hide = true)]
+    Get(Property),
+    /// Set your name or welcome
+    #[command(subcommand, hide = true)]
+    Set(Property),
     /// Show the server's counters
     Stats(facts::StatsArgs),
     /// Send a request to a service, and print the response
@@ -172,6 +178,13 @@ pub enum List {
     Services(lists::ServicesArgs),
     Groups(lists::GroupsArgs),
     Schedules(schedules::SchedulesArgs),
+}
+
+/// The protocol's `get …` and `set …` aliases.
+#[derive(Debug, Subcommand)]
+pub enum Property {
+    Name(facts::NameArgs),
+    Welcome(facts::WelcomeArgs),
 }
 
 /// The groups of `--help`, each with its first command. A group goes on to the next one's.
@@ -264,7 +277,12 @@ async fn run_with(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Delete(args) => facts::delete(globals, args).await,
         Command::Topic(args) => facts::topic(globals, args).await,
         Command::Reverse(args) => facts::reverse(globals, args).await,
-        Command::Welcome(args) => facts::welcome(globals, args).await,
+        Command::Welcome(args)
+        | Command::Get(Property::Welcome(args))
+        | Command::Set(Property::Welcome(args)) => facts::welcome(globals, args).await,
+        Command::Get(Property::Name(args)) | Command::Set(Property::Name(args)) => {
+            facts::name(globals, args).await
+        }
         Command::Login(args) => login::login(globals, args).await,
         Command::Logout(args) => login::logout(globals, args).await,
         Command::Access(args) => rights::access(globals, args).await,

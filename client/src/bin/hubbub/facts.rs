@@ -7,7 +7,7 @@ use crate::output::aside;
 use crate::table::{facts, lasted};
 use crate::words::free_text;
 use clap::{Args, ValueEnum};
-use hubbub_client::reply::{ClientInfo, StatsReply, TextReply, TopicReply};
+use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
 use hubbub_shared::encoding::escape::shown;
 use serde_json::{json, Value};
 
@@ -228,6 +228,32 @@ pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure
         .ask_on(client, "welcome", asked, |reply: &TextReply, out| match reply.text.as_str() {
             "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),
             text => out.text(&format!("{}\n", shown(text))),
+        })
+        .await
+}
+
+/// Show or set the name of this connection
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub get name
+
+A name lasts as long as the connection: to use one for a command, run hubbub --name bob COMMAND.")]
+pub struct NameArgs {
+    /// The new name
+    new: Option<String>,
+}
+
+/// `hubbub get name` and `hubbub set name`
+pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
+    if args.new.is_some() {
+        aside("a name ends with its connection; use --name for other commands");
+    }
+    let asked = with_text(json!({}), "name", args.new.as_slice());
+    let client = globals.connect(Lost::End).await?;
+    globals
+        .ask_on(client, "name", asked, |reply: &NameReply, out| {
+            out.text(&format!("{}\n", shown(&reply.name)))
         })
         .await
 }
