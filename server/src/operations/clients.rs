@@ -1,8 +1,7 @@
 //! Commands about clients: names, lists, and messages from one client to another.
 
-use super::context::{ask, done, gather, short_text, Call, Caller, Outcome, Result, Server};
+use super::context::{ask, done, gather, payload, short_text, Call, Caller, Outcome, Result, Server};
 use super::offline::OfflineMessage;
-use super::payload;
 use crate::cluster::lists::{self, row_bytes, LOOK};
 use crate::cluster::questions::{self, Delivered, DirectFrom, Question};
 use crate::cluster::server_manager::as_servers;

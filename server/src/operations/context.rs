@@ -13,9 +13,9 @@ use event_listener::Event;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
 use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
 use hubbub_shared::access::{Kind as About, Right};
-use hubbub_shared::command::Command;
+use hubbub_shared::command::{Command, Value};
 use hubbub_shared::duration;
-use hubbub_shared::encoding::Out;
+use hubbub_shared::encoding::{Out, Payload};
 use hubbub_shared::limits::{Limits, MAX_READER_DEAD_LETTER_BYTES, MAX_TOKENS_PER_DAY, QUEUE_LIVES};
 use hubbub_shared::names::{quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -417,4 +417,12 @@ pub fn short_text(text: &str, what: &str) -> Result<String> {
         return Err(Refusal::new(Code::TooLarge, message));
     }
     Ok(text.to_owned())
+}
+
+/// Returns an argument that may be text or any JSON value.
+pub(super) fn payload<'a>(command: &Command<'a>, name: &str) -> Option<Payload<'a>> {
+    command.value(name).map(|value| match value {
+        Value::Text(text) => Payload::Text(text),
+        Value::Json(raw) => Payload::Json(raw),
+    })
 }

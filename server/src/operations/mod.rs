@@ -40,8 +40,7 @@ pub use slow::{PendingCommand, Slow};
 pub use crate::services::NewRequest;
 
 use hubbub_shared::access::{Kind as About, Right};
-use hubbub_shared::command::{Command, Kind, Needs, Value};
-use hubbub_shared::encoding::Payload;
+use hubbub_shared::command::{Kind, Needs, Value};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::Op;
 
@@ -150,12 +149,4 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     let bytes =
         || command.values.iter().flatten().map(|(Value::Text(raw) | Value::Json(raw))| raw.len()).sum();
     caller.spend(1, bytes, batch.now)
-}
-
-/// An argument that may be any value.
-fn payload<'a>(command: &Command<'a>, name: &str) -> Option<Payload<'a>> {
-    command.value(name).map(|value| match value {
-        Value::Text(text) => Payload::Text(text),
-        Value::Json(raw) => Payload::Json(raw),
-    })
 }

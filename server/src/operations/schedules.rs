@@ -4,9 +4,9 @@
 //! A server that has a database acknowledges a schedule when it is on disk, and removes it from there after it was
 //! published. So a crash in between publishes it once more.
 
-use super::context::{ask, ask_disk, gather, moment, Asker, Call, Caller, Outcome, Result, Server};
+use super::context::{ask, ask_disk, gather, moment, payload, Asker, Call, Caller, Outcome, Result, Server};
 use super::durable::Durable;
-use super::{check_headers, payload, Messages};
+use super::publish::{check_headers, Messages};
 use crate::access::records::Token;
 use crate::cluster::questions::Question;
 use crate::cluster::schedules::{self, cancel as cancel_here, Canceller};

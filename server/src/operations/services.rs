@@ -1,7 +1,6 @@
 //! Commands about services: request, offer, respond.
 
-use super::context::{done, gather, when_known, Call, Caller, Outcome, Result};
-use super::payload;
+use super::context::{done, gather, payload, when_known, Call, Caller, Outcome, Result, Server};
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
 use crate::services::NewRequest;
@@ -36,7 +35,7 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
     Ok(Outcome::Later)
 }
 
-impl super::Server {
+impl Server {
     /// Sends a request to a service, for a protocol without commands. The reply goes to the client.
     pub fn request(&self, client: &Arc<Client>, request: &NewRequest<'_>, batch: &mut Batch) -> Result<()> {
         let caller = Caller::new(client.clone());
