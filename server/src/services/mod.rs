@@ -25,7 +25,7 @@ use hubbub_shared::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT};
 use hubbub_shared::names::{channel_str, is_hubs_own};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{ClientInfo, ServiceInfo};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pending::{Pending, PendingReplies, Request, What};
 use pool::{Outcome, Pool};
 use service::Service;
@@ -318,18 +318,27 @@ impl Services {
     /// Handles the pool's result for a request. The caller may be gone by now.
     pub fn worked(&self, outcome: &Outcome, hub: &Hub, batch: &mut Batch) {
         let result = outcome.answer.as_ref().map(|answer| Payload::Json(answer));
-        if let Some(pending) = self.take(outcome.request, POOL, result.is_ok(), batch) {
+        if let Some((pending, _guard)) = self.take(outcome.request, POOL, result.is_ok(), batch) {
             reply(pending, result, hub, batch);
         }
     }
 
-    /// Removes and counts a finished request, if that provider has it. The caller replies after releasing the lock,
-    /// because the reply may be long.
-    fn take(&self, id: u64, provider: u64, is_ok: bool, batch: &Batch) -> Option<Box<Pending>> {
+    /// Removes and counts a finished request, if that provider has it.
+    ///
+    /// A reply may be long, so the lock is released, unless the request has an idempotency key: a retry must find it either
+    /// pending or answered. Then the guard is returned, to be held until the reply is cached.
+    fn take(
+        &self,
+        id: u64,
+        provider: u64,
+        is_ok: bool,
+        batch: &Batch,
+    ) -> Option<(Box<Pending>, Option<MutexGuard<'_, Dispatch>>)> {
         let mut dispatch = self.dispatch.lock();
         let pending = dispatch.pending.take(id, provider)?;
         dispatch.ended(&pending, is_ok, batch);
-        Some(pending)
+        let guard = pending.has_key().then_some(dispatch);
+        Some((pending, guard))
     }
 
     /// Counts a new request, and gives it to a provider.
@@ -361,7 +370,8 @@ impl Services {
     ) -> Result<(), Refusal> {
         check_size(answer.map_or_else(|error| error, Payload::raw), None, &hub.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
-        let Some(pending) = id.and_then(|id| self.take(id, provider.key, answer.is_ok(), batch)) else {
+        let Some((pending, _guard)) = id.and_then(|id| self.take(id, provider.key, answer.is_ok(), batch))
+        else {
             let message = "you have no such request; it may have timed out or been given to another provider";
             return Err(Refusal::bad_argument(message));
         };

@@ -46,6 +46,13 @@ pub struct Pending {
     pub what: What,
 }
 
+impl Pending {
+    /// Whether it is a request with an idempotency key.
+    pub fn has_key(&self) -> bool {
+        matches!(&self.what, What::Request(request) if request.once.is_some())
+    }
+}
+
 /// What a reply waits for.
 pub enum What {
     /// One provider of a service. If that one goes, the next.

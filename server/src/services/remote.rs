@@ -379,6 +379,10 @@ impl Services {
                     return dispatch.pass_on(pending, hub, batch);
                 }
                 dispatch.ended(&pending, result.is_ok(), batch);
+                // Under the lock, so that a retry finds the request either pending or answered.
+                if pending.has_key() {
+                    return reply(pending, result.as_ref().copied(), hub, batch);
+                }
                 Some((pending, result))
             }
         };
