@@ -104,7 +104,7 @@ export class Settings {
           hub.connect();
           throw error;
         });
-        door.login({ name: state.me.account, password });
+        await door.keep((op, args) => hub.request(op, args), state.me.account);
         fill(this.dialog, [el("h2", {}, "Password"), el("p", { role: "status" }, "Your new password counts from now on.")]);
       } catch ({ message }) {
         said.textContent = message;
