@@ -1,5 +1,6 @@
 //! Set-up for tests that need accounts.
 
+use hubbub_tests::http::Response;
 use hubbub_tests::{wait, Client, Encoding, Hub};
 
 pub const PASSWORD: &str = "correct-horse";
@@ -42,4 +43,20 @@ pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
     let reply = client.ask(&format!("history {channel}"));
     let messages = reply.json()["messages"].as_array().unwrap();
     messages.iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Sends all commands before it reads a reply, and expects each to succeed.
+#[track_caller]
+pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
+    for command in commands {
+        client.say(command.as_ref());
+    }
+    for command in commands {
+        client.reply(command.as_ref()).ok();
+    }
+}
+
+/// Sends an anonymous request through a proxy, for the visitor at `addr`.
+pub fn visit(hub: &Hub, addr: &str, start: &str, body: &str) -> Response {
+    hub.http(start, &[&format!("X-Forwarded-For: {addr}")], body)
 }

@@ -1,10 +1,12 @@
 //! Only an explicit command or a stored retention policy deletes data.
 
+use crate::fixture::{account, history, login, pipeline, with_admin};
 use hubbub_tests::disk::Store;
-use hubbub_tests::{on_every_store, Client, Disk, Hub};
+use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Disk, Hub};
 
 on_every_store!(
     a_start_without_keep_preserves_a_durable_channel,
+    the_retention_is_committed_with_the_first_message,
     a_broader_rule_does_not_shorten_a_stored_retention,
     an_explicit_change_replaces_a_stored_retention,
     an_omitted_history_limit_keeps_its_stored_value,
@@ -19,15 +21,6 @@ fn run(disk: &Disk, options: &[&str], commands: &[&str]) {
     pipeline(&mut hub.operator(), commands);
     hub.terminate();
     assert!(hub.wait_end().success());
-}
-
-fn pipeline(client: &mut Client, commands: &[&str]) {
-    for command in commands {
-        client.say(command);
-    }
-    for command in commands {
-        client.reply(command).ok();
-    }
 }
 
 fn stored_messages(disk: &Disk, channel: &str) -> usize {
@@ -47,6 +40,14 @@ fn a_start_without_keep_preserves_a_durable_channel(disk: &Disk) {
     assert_eq!(durable_channels(disk), ["audit|9"]);
     let hub = disk.hub().start();
     assert_eq!(hub.operator().ask("history audit").json()["messages"].as_array().unwrap().len(), 304);
+}
+
+fn the_retention_is_committed_with_the_first_message(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "audit.>=9h"]).start();
+    let channels = ["audit.a", "audit.b", "audit.c"];
+    pipeline(&mut hub.operator(), &channels.map(|channel| format!("publish {channel} x")));
+    hub.kill();
+    assert_eq!(durable_channels(disk), channels.map(|channel| format!("{channel}|9")));
 }
 
 fn a_broader_rule_does_not_shorten_a_stored_retention(disk: &Disk) {
@@ -154,4 +155,74 @@ fn an_omitted_attachment_budget_keeps_its_stored_value() {
 
     disk.hub().start().http("PUT /ops", &["Filename: a.txt"], "small").ok();
     assert!(large.exists());
+}
+
+#[test]
+fn only_keep_none_on_a_peer_removes_a_stored_retention() {
+    let disk = Store::Sqlite.disk().unwrap();
+    run(&disk, &["--keep", ">=9h"], &["create a first", "create b first"]);
+    let mut alpha = disk.hub().start();
+    let beta = hub::builder().name("beta").run_dir(alpha.run_dir()).start();
+    cluster::wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
+
+    pipeline(&mut beta.operator(), &["create b keep=none", "topic a second"]);
+    let mut operator = alpha.operator();
+    wait::until("the topic", || (operator.ask("topic a").json()["topic"] == "second").then_some(()));
+    drop(operator);
+    alpha.terminate();
+    assert!(alpha.wait_end().success());
+    assert_eq!(durable_channels(&disk), ["a|9"]);
+}
+
+#[test]
+fn a_topic_from_a_peer_with_the_rule_keeps_a_stored_retention() {
+    let disk = Store::Sqlite.disk().unwrap();
+    run(&disk, &["--keep", "audit=9h"], &["create audit first"]);
+    let beta = hub::builder().name("beta").args(["--keep", "audit=9h"]).start();
+    beta.operator().ask("create audit second").ok();
+    let mut alpha = disk.hub().run_dir(beta.run_dir()).start();
+
+    let mut operator = alpha.operator();
+    wait::until("the topic", || (operator.ask("topic audit").json()["topic"] == "second").then_some(()));
+    drop(operator);
+    alpha.terminate();
+    assert!(alpha.wait_end().success());
+    assert_eq!(durable_channels(&disk), ["audit|9"]);
+}
+
+#[test]
+fn a_flood_of_new_channels_evicts_only_its_own() {
+    let hub = Hub::with(["--max-channels", "50"]);
+    let mut operator = with_admin(&hub);
+    login(&hub, &account(&mut operator, "bob", "write=ops")).ask("publish ops evidence").ok();
+    operator.ask("publish status evidence").ok();
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=eve.>"));
+
+    for n in 0..200 {
+        let steps = [
+            "publish $inbox.x.N x",
+            "publish eve.a.N x",
+            "subscribe eve.b.N",
+            "publish eve.b.N x",
+            "unsubscribe eve.b.N",
+        ];
+        pipeline(&mut eve, &steps.map(|step| step.replace('N', &n.to_string())));
+    }
+    assert_eq!(["ops", "status"].map(|channel| history(&mut operator, channel)), [["evidence"]; 2]);
+}
+
+#[test]
+fn the_creator_of_a_channel_cannot_erase_what_others_publish() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    for keep in ["1s", "forever/1B"] {
+        assert_eq!(eve.ask(&format!("create audit keep={keep}")).code(), "not-allowed", "{keep}");
+    }
+
+    eve.ask("create audit").ok();
+    operator.ask("create audit keep=forever").ok();
+    for line in ["create audit keep=1d", "create audit keep=none", "delete audit"] {
+        assert_eq!(eve.ask(line).code(), "not-allowed", "{line}");
+    }
 }
