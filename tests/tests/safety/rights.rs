@@ -1,8 +1,9 @@
 //! Read and write access grant nothing beyond reading and publishing.
 
-use crate::fixture::{account, history, login, token, with_admin};
-use hubbub_shared::limits::MAX_QUEUES_PER_ACCOUNT;
+use crate::fixture::{account, history, login, pipeline, token, visit, with_admin};
+use hubbub_shared::limits::{MAX_QUEUES_PER_ACCOUNT, MAX_READER_DEAD_LETTER_BYTES};
 use hubbub_tests::brokers::{Connect, Nats};
+use hubbub_tests::http::ask_on;
 use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
 use serde_json::json;
 
@@ -206,4 +207,114 @@ fn an_upload_needs_write_access_to_its_destination() {
     }
     assert_eq!(["", "?for=service:echo"].map(|query| upload(query).status), [400, 400]);
     assert_eq!(hub.http("PUT /v1/file?for=ops", &[], "report").status, 403);
+}
+
+#[test]
+fn a_reader_cannot_take_over_a_group_without_an_owner() {
+    const JOIN: &str = "subscribe jobs group=workers ack=on";
+    let hub = Hub::start();
+    hub.client(Encoding::Json).ask(JOIN).ok();
+    let mut operator = with_admin(&hub);
+    assert_eq!(login(&hub, &account(&mut operator, "eve", "read=jobs")).ask(JOIN).code(), "not-allowed");
+    login(&hub, &account(&mut operator, "bob", "read-write=jobs")).ask(JOIN).ok();
+}
+
+#[test]
+fn a_member_leaves_a_shared_queue_group_with_its_write_access() {
+    let hub = Hub::with(["--nats", "127.0.0.1:0"]);
+    let mut operator = with_admin(&hub);
+    let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=jobs"));
+    let narrow = token(&mut operator, "bob can=read=jobs");
+    let [mut worker, mut demoted, mut narrowed] = [&bob, &eve, &narrow].map(|token| login(&hub, token));
+    for client in [&mut worker, &mut demoted, &mut narrowed] {
+        client.ask("subscribe jobs group=g").ok();
+    }
+    let mut nats = Nats::to(&hub, &eve);
+    let mut mqtt = Connect { token: &eve, ..Connect::default() }.to(&hub);
+    assert_eq!((nats.say("SUB jobs g 1").as_str(), mqtt.subscribe("$share/g/jobs", 0)), ("", 0));
+
+    operator.ask("allow eve jobs read").ok();
+    pipeline(&mut operator, &["publish jobs x"; 12]);
+    let counts = [worker, demoted, narrowed].map(|mut client| client.events_so_far().len());
+    assert_eq!(counts, [12, 4, 12], "eve's three connections share a private group");
+}
+
+#[test]
+fn the_dead_letters_of_a_reader_have_a_quota() {
+    const JOB_BYTES: u64 = 900_000;
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read=jobs"));
+    eve.ask("subscribe jobs group=copy ack=on attempts=1").ok();
+    operator.ask("subscribe $dead.copy").ok();
+
+    let publish = format!("publish jobs {}", "x".repeat(JOB_BYTES as usize));
+    let mut fail_job = |operator: &mut Client| {
+        operator.ask(&publish).ok();
+        let job = eve.event();
+        eve.ask(&format!("nack {}", job.get("delivery").as_str().unwrap())).ok();
+    };
+    for _ in 0..MAX_READER_DEAD_LETTER_BYTES / JOB_BYTES {
+        fail_job(&mut operator);
+        assert_eq!(operator.event().get("channel"), "$dead.copy");
+    }
+    fail_job(&mut operator);
+    hub.logged("quota of dead letters");
+    operator.nothing_more();
+}
+
+#[test]
+fn only_an_explicit_rule_grants_dead_letters() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut bob = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    assert_eq!(bob.ask("subscribe $dead.workers").code(), "not-allowed");
+
+    operator.ask("allow bob $dead.workers read-write").ok();
+    bob.ask("subscribe $dead.workers").ok();
+    for line in ["subscribe $dead.>", "subscribe $dead.other", "publish $dead.workers x"] {
+        assert_eq!(bob.ask(line).code(), "not-allowed", "{line}");
+    }
+    let mut narrow = login(&hub, &token(&mut operator, "bob can=read=>"));
+    assert_eq!(narrow.ask("subscribe $dead.workers").code(), "not-allowed");
+    assert_eq!(operator.ask("allow bob $sys.> read").code(), "bad-channel");
+}
+
+#[test]
+fn the_rename_of_a_reader_notifies_no_subscriber() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    operator.ask("subscribe status").ok();
+    for (name, rules, notices) in [("eve", "read=status", 0), ("bob", "read-write=status", 1)] {
+        let mut client = login(&hub, &account(&mut operator, name, rules));
+        pipeline(&mut client, &["subscribe status", &format!("name {name}-phone")]);
+        assert_eq!(operator.events_so_far().len(), notices, "{name}");
+    }
+}
+
+#[test]
+fn anonymous_visitors_share_no_keys_schedules_or_channels() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    operator.ask("allow everyone > read-write").ok();
+    let [gina, eve] = ["192.0.2.1", "192.0.2.2"];
+
+    for addr in [gina, eve, gina] {
+        let publish = json!({"channel": "ops", "data": addr, "once": "k1"});
+        visit(&hub, addr, "POST /v1/publish", &publish.to_string()).ok();
+        let request = json!({"service": "echo", "data": addr, "once": "k1"});
+        assert_eq!(visit(&hub, addr, "POST /v1/request", &request.to_string()).ok()["data"], addr);
+    }
+    assert_eq!(history(&mut operator, "ops"), [gina, eve]);
+
+    let schedule = visit(&hub, gina, "POST /v1/schedule", r#"{"channel":"ops","at":"1h","data":1}"#).ok();
+    let cancel = json!({"schedule_id": schedule["id"]}).to_string();
+    assert_eq!([eve, gina].map(|addr| visit(&hub, addr, "POST /v1/cancel", &cancel).status), [403, 200]);
+
+    let mut proxy = hub.socket();
+    let statuses = [(gina, "create"), (eve, "delete")].map(|(addr, verb)| {
+        let header = format!("X-Forwarded-For: {addr}");
+        ask_on(&mut proxy, &format!("POST /v1/{verb}"), &[&header], r#"{"channel":"notes"}"#).status
+    });
+    assert_eq!(statuses, [200, 403]);
 }
