@@ -1,6 +1,6 @@
 //! A principal is an account id and a credential. Revoking it ends everything derived from it.
 
-use crate::fixture::{account, history, login, token, try_login, with_admin, PASSWORD};
+use crate::fixture::{account, history, login, token, try_login, visit, with_admin, PASSWORD};
 use hubbub_tests::brokers::Connect;
 use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
 use serde_json::json;
@@ -75,11 +75,15 @@ fn a_schedule_is_authorized_again_when_it_is_due() {
 }
 
 #[test]
-fn a_schedule_cannot_outlive_its_token() {
+fn a_schedule_outlives_a_login_session_but_no_other_token() {
     let hub = Hub::start();
     let mut ann = login(&hub, &token(&mut with_admin(&hub), "ann expires=1h"));
     assert!(ann.ask("schedule ops 2h x").refusal().1.contains("your token expires"));
     ann.ask("schedule ops 30m x").ok();
+
+    hub.operator().ask(&format!("account change ann {PASSWORD}")).ok();
+    let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann expires=1h");
+    login(&hub, &session).ask("schedule ops 2h x").ok();
 }
 
 #[test]
@@ -181,4 +185,47 @@ fn an_account_cannot_pose_as_another() {
     eve.ask("name eve-phone").ok();
     operator.ask("kick eve").ok();
     eve.closed_with("not-allowed");
+}
+
+#[test]
+fn a_ban_or_demotion_ends_the_tokens_that_an_admin_issued() {
+    for revocation in ["ban eve", "account change eve role=user"] {
+        let hub = Hub::start();
+        let mut operator = with_admin(&hub);
+        operator.ask("account add eve role=admin").ok();
+        let backdoor = token(&mut login(&hub, &token(&mut operator, "eve")), "ann");
+        let mut eve = login(&hub, &backdoor);
+
+        operator.ask(revocation).ok();
+        eve.closed_with("not-allowed");
+        assert!(try_login(&hub, &backdoor).is_none(), "{revocation}");
+    }
+}
+
+#[test]
+fn a_revocation_is_enforced_before_the_next_pipelined_command() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read=ops"));
+    eve.ask("subscribe ops").ok();
+
+    let commands = [
+        json!({"op": "account", "action": "delete", "name": "eve"}),
+        json!({"op": "publish", "channel": "ops", "data": "secret"}),
+    ];
+    operator.socket().send(commands.map(|command| format!("{command}\n")).concat());
+    let received = eve.socket().rest_lines().concat();
+    assert!(received.contains("deleted") && !received.contains("secret"), "{received}");
+}
+
+#[test]
+fn the_ban_of_an_address_cancels_its_schedules() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    operator.ask("allow everyone ops write").ok();
+    for addr in ["192.0.2.1", "192.0.2.2"] {
+        visit(&hub, addr, "POST /ops?in=1h", "x").ok();
+    }
+    operator.ask("ban 192.0.2.1").ok();
+    assert_eq!(schedules(&mut operator), 1);
 }

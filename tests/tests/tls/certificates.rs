@@ -84,3 +84,27 @@ fn a_client_may_show_a_certificate() {
     assert!(matches!(stranger, Err(Error::Connect { .. })), "{stranger:?}");
     wait::until("the refused one to be gone", || (hub.stat("clients") <= 2).then_some(()));
 }
+
+#[test]
+fn a_certificate_ends_with_its_account_and_cannot_set_a_password() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::new(folder.path(), "ours");
+    let hub = encrypted(["--tls-client-ca", folder.path().join("ours.pem").to_str().unwrap()]);
+    let mut operator = hub.operator();
+    operator.ask("account add root role=admin").ok();
+    operator.ask("account add ann can=write=ops correct-horse").ok();
+
+    let (certificate, key) = authority.issue("ann", &[]);
+    let replies = || {
+        let session = session(&crate::own_certificate(&hub), Some((&certificate, &key)));
+        String::from_utf8(answered(hub.addr(), session, b"publish ops x\npassword battery-staple\nclose\n"))
+            .unwrap()
+    };
+    let before = replies();
+    assert!(before.contains("ok published") && before.contains("log in with your password"), "{before}");
+
+    operator.ask("account delete ann").ok();
+    operator.ask("account add ann can=write=ops").ok();
+    let after = replies();
+    assert!(after.contains("you may not publish"), "{after}");
+}
