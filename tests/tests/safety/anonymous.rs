@@ -2,7 +2,7 @@
 
 use crate::fixture::{account, login, with_admin};
 use hubbub_tests::brokers::{Connect, Nats};
-use hubbub_tests::{hub, hubbub, wait, Cluster, Encoding, Hub, Program};
+use hubbub_tests::{hub, hubbub, postgres, wait, Cluster, Encoding, Hub, Program};
 use serde_json::json;
 
 #[test]
@@ -78,4 +78,54 @@ fn the_user_who_runs_the_server_keeps_cli_access_across_a_restart() {
         cluster.kill(0);
         cluster.restart_in_place(0);
     }
+}
+
+#[test]
+fn a_running_subscriber_of_the_operator_survives_the_first_account() {
+    let hub = Hub::start();
+    let run_dir = format!("--run-dir={}", hub.run_dir().display());
+    let mut own = Program::hubbub(&hub, [&run_dir, "sub", "ops", "--raw"]);
+    let other = Program::hubbub(&hub, ["sub", "ops"]);
+    wait::until("the subscriptions", || (hub.stat("subscriptions") == 2).then_some(()));
+
+    with_admin(&hub).ask("publish ops after").ok();
+    assert_eq!(own.must_line(), "after");
+    let other = other.finish();
+    assert!(other.failed(1).contains("ops is closed"), "{other:?}");
+}
+
+#[test]
+fn the_operator_cannot_be_banned() {
+    let hub = Hub::start();
+    for addr in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
+        assert_eq!(hub.operator().ask(&format!("ban {addr}")).code(), "bad-argument", "{addr}");
+    }
+}
+
+#[test]
+fn the_fleet_port_needs_a_rule() {
+    let hub = Hub::with(["--legacy", "fleet=127.0.0.1:0"]);
+    let mut operator = with_admin(&hub);
+    let first_line = || {
+        let mut tester = hub.legacy("fleet");
+        tester.send("get_cid\n");
+        tester.line()
+    };
+    assert_eq!(first_line(), None);
+    operator.ask("allow everyone fleet.> write").ok();
+    assert!(first_line().unwrap().starts_with("set_cid"));
+}
+
+#[test]
+fn a_server_closes_when_an_unlinked_one_on_its_database_creates_an_account() {
+    let Some(postgres) = postgres::shared() else { return };
+    let url = postgres.database();
+    let [alpha, beta] =
+        ["alpha", "beta"].map(|name| hub::builder().name(name).args(["--store", &url]).start());
+    let mut anonymous = beta.client(Encoding::Text);
+    anonymous.ask("subscribe ops").ok();
+    assert!(anonymous.ask("servers").ok().starts_with("1 server;"));
+
+    with_admin(&alpha);
+    assert!(anonymous.line().contains("ops is closed"));
 }

@@ -1,5 +1,6 @@
 //! A server never starts without its access records, and its data files are private.
 
+use crate::fixture::{token, try_login, with_admin};
 use hubbub_tests::disk::Store;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub};
@@ -13,6 +14,7 @@ on_every_store!(
     an_emptied_access_table_stops_the_start,
     disabling_the_database_does_not_bypass_accounts,
     tombstones_do_not_displace_rules,
+    the_rule_of_a_lost_account_keeps_the_hub_closed,
 );
 
 /// Creates a hub that denies anonymous access, stops it, and returns an admin's token.
@@ -74,18 +76,35 @@ fn a_damaged_or_missing_file_stops_the_start_until_the_instructions_are_followed
     assert_closed(&disk.hub().start(), &token);
 
     remove_sqlite_files(disk.path());
+    assert_refused(|| disk.hub(), "missing");
     fs::remove_file(disk.path().join("store")).unwrap();
     disk.hub().start().client(Encoding::Json).ask("subscribe ops").ok();
 }
 
 #[test]
-fn a_lost_write_ahead_log_does_not_open_the_hub() {
+fn a_lost_write_ahead_log_undoes_no_account_and_no_revocation() {
     let disk = Store::Sqlite.disk().unwrap();
     let hub = disk.hub().start();
-    hub.operator().ask("account add ann role=admin").ok();
+    let mut operator = with_admin(&hub);
+    let [kept, revoked] = [(); 2].map(|()| token(&mut operator, "ann"));
+    operator.ask(&format!("token delete {revoked}")).ok();
     hub.kill();
     fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
-    assert_refused(|| disk.hub(), "restore a backup");
+
+    let hub = disk.hub().start();
+    assert_closed(&hub, &kept);
+    assert!(try_login(&hub, &revoked).is_none());
+}
+
+#[test]
+fn messages_without_a_channel_stop_the_start() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let token = create_closed_hub(&disk);
+    disk.sql("DELETE FROM channel");
+    let remedy = "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)";
+    assert_refused(|| disk.hub(), remedy);
+    disk.sql(remedy);
+    assert_closed(&disk.hub().start(), &token);
 }
 
 #[test]
@@ -129,6 +148,7 @@ fn an_invalid_access_record_stops_the_start(disk: &Disk) {
         ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
         ("rule/everyone/hr", r#""Used""#),
         ("rule/everyone/h..r", r#"{"Rule":"none"}"#),
+        ("token/a", r#"{"Token":{"account":"ann","hash":"","label":"","cam":[]}}"#),
         ("rume/everyone/hr", r#"{"Rule":"none"}"#),
     ] {
         disk.sql(&format!("INSERT INTO access VALUES ('{key}', 1, '{entry}')"));
@@ -142,6 +162,13 @@ fn an_emptied_access_table_stops_the_start(disk: &Disk) {
     create_closed_hub(disk);
     disk.sql("DELETE FROM access");
     assert_refused(|| disk.hub(), "lost its accounts");
+}
+
+fn the_rule_of_a_lost_account_keeps_the_hub_closed(disk: &Disk) {
+    create_closed_hub(disk);
+    disk.sql("DELETE FROM access WHERE key LIKE 'account/%'");
+    disk.sql("UPDATE access SET key = 'rule/ann/hr' WHERE key = 'rule/everyone/>'");
+    assert_eq!(disk.hub().start().client(Encoding::Json).ask("subscribe ops").code(), "not-allowed");
 }
 
 fn disabling_the_database_does_not_bypass_accounts(disk: &Disk) {
