@@ -221,7 +221,9 @@ fn what_is_published_anywhere_after_the_answer_to_subscribe_is_received() {
     let cluster = Cluster::joined(3);
     let mut publishers = [cluster.client(1, Encoding::Json), cluster.client(2, Encoding::Json)];
     let mut subscribers = [cluster.client(0, Encoding::Json), cluster.client(0, Encoding::Text)];
-    for n in 0..ROUNDS {
+    let (mut rounds, mut checked) = (0.., 0);
+    while checked < ROUNDS {
+        let n = rounds.next().unwrap();
         let subscriber = &mut subscribers[n % 2];
         let (channel, pattern) =
             (format!("r{n}.x"), if n % 3 == 0 { format!("r{n}.*") } else { format!("r{n}.x") });
@@ -230,6 +232,7 @@ fn what_is_published_anywhere_after_the_answer_to_subscribe_is_received() {
         subscriber.ask(&format!("subscribe {pattern}{group}")).ok();
         // On a busy machine, the others may need longer than the hub waits. A notice follows then.
         if asked.elapsed() < Duration::from_millis(250) {
+            checked += 1;
             for publisher in &mut publishers {
                 let said = publisher.ask(&format!("publish {channel} {n}"));
                 assert_eq!(said.json()["subscribers"], 1, "round {n}: {pattern}{group}");

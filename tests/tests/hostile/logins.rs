@@ -17,6 +17,7 @@ fn fifty_thousand_wrong_passwords_disturb_nobody() {
     admin.ask("account add ann role=admin horse battery staple").ok();
     endure(&hub, SLACK + HASHING, |hub| {
         let lines = (0..GUESSES).map(|n| format!("login ann wrong password {n}\n")).collect::<String>();
+        let mut throttled = 0;
         for _ in 0..CONNECTIONS {
             let mut guesser = hub.socket();
             guesser.send(&lines);
@@ -25,8 +26,10 @@ fn fifty_thousand_wrong_passwords_disturb_nobody() {
             for answer in answers.take(GUESSES) {
                 let code = answer.split([' ', ':']).nth(1);
                 assert!(code == Some("not-allowed") || code == Some("rate-limited"), "{answer}");
+                throttled += usize::from(code == Some("rate-limited"));
             }
         }
+        assert!(throttled > CONNECTIONS * GUESSES * 9 / 10, "{throttled}");
     });
     let login = "login ann horse battery staple";
     assert!(hub.log().len() < 1 << 20, "failed logins must not flood the log");

@@ -1,5 +1,7 @@
 //! One principal cannot exhaust a shared resource, directly or through a proxy.
 
+use crate::fixture::{pipeline, token, try_login as login, PASSWORD};
+use hubbub_shared::limits::{MAX_GROUPS, MAX_TOKENS_PER_DAY};
 use hubbub_tests::brokers::Connect;
 use hubbub_tests::http::{ask_on, head};
 use hubbub_tests::{hub, wait, Client, Encoding, Hub, Socket};
@@ -18,18 +20,13 @@ fn populate(hub: Hub) -> (Hub, [String; 2]) {
     admin.ask("deny everyone >").ok();
     let tokens = ["eve", "bob"].map(|name| {
         admin.ask(&format!("account add {name} can=read-write=>")).ok();
-        admin.ask(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned()
+        token(&mut admin, name)
     });
     (hub, tokens)
 }
 
 fn succeeds(client: &mut Client, line: &str) -> bool {
     client.ask(line).whole().get("error").is_none()
-}
-
-fn login(hub: &Hub, token: &str) -> Option<Client> {
-    let mut client = hub.client(Encoding::Json);
-    succeeds(&mut client, &format!("login {token}")).then_some(client)
 }
 
 fn bearer(token: &str) -> String {
@@ -237,4 +234,75 @@ fn worker_time_is_shared_by_account_not_by_connection() {
     hub.client(Encoding::Json).ask("login root battery-staple").ok();
     other.ask_object(request(100_000)).json();
     assert!(hub.stat("requests_open") > 20);
+}
+
+#[test]
+fn an_account_gets_half_of_the_groups_of_a_channel() {
+    let (hub, [eve, bob]) = team(&[]);
+    let mut eve = Connect { token: &eve, ..Connect::default() }.to(&hub);
+    let granted = (0..MAX_GROUPS).filter(|n| eve.subscribe(&format!("$share/g{n}/jobs"), 0) == 0).count();
+    assert_eq!(granted, MAX_GROUPS / 2);
+    login(&hub, &bob).unwrap().ask("subscribe jobs group=workers").ok();
+}
+
+#[test]
+fn an_account_creates_a_limited_number_of_tokens_a_day() {
+    let (hub, [eve, bob]) = team(&[]);
+    let [mut eve, mut bob] = [("eve", eve), ("bob", bob)].map(|(name, token)| {
+        hub.operator().ask(&format!("account change {name} {PASSWORD}")).ok();
+        login(&hub, &token).unwrap()
+    });
+    for _ in 0..MAX_TOKENS_PER_DAY / 100 {
+        pipeline(&mut eve, &["token create eve expires=1ms"; 100]);
+    }
+    assert_eq!(eve.ask("token create eve").code(), "too-many");
+    bob.ask("token create bob").ok();
+}
+
+#[test]
+fn offline_messages_of_one_sender_leave_memory_for_others() {
+    let (hub, [eve, bob]) = team(&["--max-memory", "48MiB"]);
+    let (mut eve, message) = (login(&hub, &eve).unwrap(), format!("msg root {}", "x".repeat(16_000)));
+    assert_eq!((0..100).take_while(|_| succeeds(&mut eve, &message)).count(), (48 << 20) / 32 / 16_000);
+    login(&hub, &bob).unwrap().ask(&message).ok();
+}
+
+#[test]
+fn a_pipeline_or_a_will_cannot_exceed_the_rate_limit() {
+    let (hub, [eve, _]) = team(&["--user-messages", "1"]);
+    let mut client = login(&hub, &eve).unwrap();
+    let publish = |id| format!("{}\n", json!({"op": "publish", "channel": "ops", "data": 1, "id": id}));
+    // The first publish sizes the runs of a channel.
+    client.ask("publish ops x").ok();
+    client.socket().send((0..1_000).map(publish).collect::<String>());
+    let accepted = (0..1_000).filter(|_| client.socket().must_line().contains("\"ok\"")).count();
+    assert!((4..100).contains(&accepted), "{accepted}");
+
+    let with_will = || Connect { token: &eve, will: Some(("ops", 0)), ..Connect::default() }.to(&hub).code;
+    assert!((0..100).any(|_| with_will() != 0));
+}
+
+#[test]
+fn fragments_of_websocket_messages_count_towards_the_memory_quota() {
+    let (hub, [eve, _]) = team(&["--max-memory", "256MiB"]);
+    let handshake = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Key: a", &bearer(&eve)];
+    // Fragments of a text message that never ends, and then a ping.
+    let fragment = |opcode| [&[opcode, 0xfe, 0xea, 0x60, 0, 0, 0, 0][..], &[b' '; 60_000]].concat();
+    let frames = [fragment(1), fragment(0).repeat(15), vec![0x89, 0x80, 0, 0, 0, 0]].concat();
+
+    let mut held = Vec::new();
+    let farewell = (0..100).find_map(|_| {
+        let mut socket = hub.stream("/v1/connect", &handshake);
+        let _ = socket.try_send(&frames);
+        if socket.bytes(1) != [0x8a] {
+            return Some(String::from_utf8_lossy(&socket.rest()).into_owned());
+        }
+        held.push(socket);
+        None
+    });
+    assert!(
+        farewell.as_ref().is_some_and(|text| text.contains("quota")),
+        "{farewell:?} after {}",
+        held.len()
+    );
 }

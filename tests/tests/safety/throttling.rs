@@ -1,7 +1,7 @@
 //! The login throttle stops guessing and nothing else, and the log is an audit trail.
 
 use hubbub_tests::brokers::{Connect, Nats};
-use hubbub_tests::{Client, Encoding, Hub};
+use hubbub_tests::{http, wait, Client, Encoding, Hub};
 use serde_json::{json, Value};
 
 fn team() -> Hub {
@@ -106,4 +106,26 @@ fn access_changes_are_logged_with_their_actor() {
         assert!(changes.iter().any(|it| it["change"] == change), "no {change} in {changes:?}");
     }
     assert!(![&*token, "staple", "argon2"].iter().any(|secret| hub.log().contains(secret)));
+}
+
+#[test]
+fn a_burst_from_many_addresses_is_throttled_and_logged() {
+    let hub = team();
+    let mut sockets: Vec<_> = (0..150).map(|_| hub.socket()).collect();
+    for (n, socket) in sockets.iter_mut().enumerate() {
+        // Basic credentials for `ann:guess`.
+        let headers = format!("Authorization: Basic YW5uOmd1ZXNz\r\nX-Forwarded-For: 192.0.2.{n}");
+        socket.send(format!("GET /v1/account HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
+    }
+    let hashed =
+        sockets.iter_mut().filter_map(|socket| (http::read(socket).status == 401).then_some(())).count();
+    assert!((50..140).contains(&hashed), "{hashed}");
+    wait::until("a line for each failure", || (events(&hub, "login failed").len() == 150).then_some(()));
+}
+
+#[test]
+fn a_password_in_place_of_the_name_is_not_logged() {
+    let hub = team();
+    logins(&hub, ["battery-staple ann-ann-ann"]);
+    assert!(!hub.logged("login failed").contains("staple"));
 }
