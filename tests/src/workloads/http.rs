@@ -7,6 +7,7 @@ use serde_json::json;
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload { name: "4 kB messages to 500 streams with 50 filters", limit: LIMIT, run: streams },
     Workload { name: "a megabyte to 200 streams", limit: BULK_LIMIT, run: bulk },
+    Workload { name: "escaped text to 500 streams with a filter each", limit: BULK_LIMIT, run: filters },
     Workload { name: "10,000 pipelined publishes", limit: LIMIT, run: pipeline },
     Workload { name: "polls of 20 topics with full histories", limit: LIMIT, run: polls },
     Workload { name: "expanding templates, deep JSON and bodies of a megabyte", limit: LIMIT, run: bodies },
@@ -31,6 +32,19 @@ fn bulk(hub: &Hub, measured: Measure<'_>) {
         for _ in 0..3 {
             publisher.ask(&command).ok();
         }
+    });
+}
+
+fn filters(hub: &Hub, measured: Measure<'_>) {
+    // All differ, and all pass the default priority.
+    let priorities = |n: usize| [1, 5, 25, 125].map(|unit| (1 + n / unit % 5).to_string()).join(",");
+    let stream =
+        |n: usize| hub.stream(&format!("/wide/{}?p=3,{}", ["json", "sse"][n % 2], priorities(n)), &[]);
+    drain((0..500).map(stream).collect());
+    let mut publisher = hub.client(crate::Encoding::Json);
+    let command = json!({"op": "publish", "channel": "wide", "data": "x\n".repeat(300_000)});
+    measured(&mut || {
+        publisher.ask_object(command.clone()).ok();
     });
 }
 

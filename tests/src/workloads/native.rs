@@ -16,6 +16,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload { name: "a megabyte to 256 groups, all of it escaped for text", limit: LIMIT, run: escapes },
     Workload { name: "commands of a megabyte", limit: LIMIT, run: long_commands },
     Workload { name: "300 clients that subscribe to 1,000 patterns, and leave", limit: LIMIT, run: leaving },
+    Workload { name: "new channels under 16,000 patterns that almost match", limit: LIMIT, run: near_misses },
     Workload { name: "new channels without end", limit: LIMIT, run: new_channels },
     Workload { name: "heavy requests on every worker", limit: LIMIT, run: heavy_requests },
 ];
@@ -28,6 +29,25 @@ fn clients(hub: &Hub, count: usize) -> Vec<Client> {
 fn covering(count: usize) -> Vec<String> {
     let token = |bits: usize, t: usize| if bits >> t & 1 == 1 { "*" } else { "a" };
     (1..=count).map(|bits| (0..10).map(|t| token(bits, t)).collect::<Vec<_>>().join(".")).collect()
+}
+
+fn near_misses(hub: &Hub, measured: Measure<'_>) {
+    let pattern = |bits: usize| {
+        (0..14).map(|t| if bits >> t & 1 == 1 { "*." } else { "a." }).collect::<String>() + "no"
+    };
+    let mut clients = clients(hub, 16);
+    for (n, client) in clients.iter_mut().enumerate() {
+        let patterns: Vec<_> = (1..=1_000).map(|m| pattern(1_000 * n + m)).collect();
+        client.ask_object(json!({"op": "subscribe", "channels": patterns})).ok();
+    }
+    let publish = |n| {
+        format!("{}\n", json!({"op": "publish", "channel": format!("{}{n}", "a.".repeat(14)), "data": 1}))
+    };
+    let burst: String = (0..120).map(publish).collect();
+    measured(&mut || {
+        clients[0].socket().send(&burst);
+        clients[0].ask("ping").ok();
+    });
 }
 
 fn names(hub: &Hub, measured: Measure<'_>) {

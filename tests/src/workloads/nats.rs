@@ -2,12 +2,14 @@
 
 use super::{drain, Measure, Workload, BULK_LIMIT, LIMIT};
 use crate::brokers::Nats;
-use crate::{noise, wait, Hub};
+use crate::{noise, wait, Encoding, Hub};
 
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload { name: "700 kB of binary data to 200 subscribers", limit: BULK_LIMIT, run: bulk },
     Workload { name: "5,000 small publishes to 200 queue groups", limit: LIMIT, run: groups },
     Workload { name: "50 clients that subscribe to 900 wildcards, and leave", limit: LIMIT, run: leaving },
+    Workload { name: "escaped text to 4,000 subscriptions of four clients", limit: BULK_LIMIT, run: copies },
+    Workload { name: "2,800 unanswered requests beside 1,000 subscriptions", limit: LIMIT, run: requests },
     Workload { name: "a message with 70,000 headers", limit: LIMIT, run: headers },
 ];
 
@@ -51,6 +53,34 @@ fn bulk(hub: &Hub, measured: Measure<'_>) {
 fn groups(hub: &Hub, measured: Measure<'_>) {
     subscribers(hub, |n| format!("SUB wide group{n} 1\r\n"));
     publish(hub, measured, b"x", 5_000);
+}
+
+fn copies(hub: &Hub, measured: Measure<'_>) {
+    let _subscribers = [(); 4].map(|()| {
+        let mut client = Nats::to(hub, "");
+        client.socket.send((0..1_000).map(|n| format!("SUB wide {n}\r\n")).collect::<String>());
+        flush(&mut client);
+        client
+    });
+    let mut publisher = hub.client(Encoding::Json);
+    let command = serde_json::json!({"op": "publish", "channel": "wide", "data": "x\n".repeat(300_000)});
+    measured(&mut || {
+        publisher.ask_object(command.clone()).ok();
+    });
+}
+
+fn requests(hub: &Hub, measured: Measure<'_>) {
+    let mut client = Nats::to(hub, "");
+    client.socket.send("CONNECT {\"verbose\":false,\"headers\":true,\"no_responders\":true}\r\n");
+    client
+        .socket
+        .send((0..1_000).map(|n| format!("SUB a.{}n{n} {n}\r\n", "*.".repeat(14))).collect::<String>());
+    flush(&mut client);
+    let requests = format!("PUB nobody a.{}y 0\r\n\r\n", "x.".repeat(14)).repeat(2_800);
+    measured(&mut || {
+        client.socket.send(&requests);
+        flush(&mut client);
+    });
 }
 
 fn leaving(hub: &Hub, measured: Measure<'_>) {

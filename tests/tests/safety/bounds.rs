@@ -1,7 +1,9 @@
 //! Requests are authorized first, and the work and the messages that they cause are bounded.
 
-use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_TOKEN_RULES};
+use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_REPLAYED_PATTERNS, MAX_TOKEN_RULES};
+use hubbub_shared::message_id::MessageId;
 use hubbub_tests::brokers::{packet, text, Connect, Nats};
+use hubbub_tests::disk::Store;
 use hubbub_tests::{http, wait, Encoding, Hub};
 use serde_json::json;
 use std::time::Duration;
@@ -196,4 +198,61 @@ fn long_headers_are_parsed_once_for_all_filters() {
     let with_many = publish("7");
     assert_eq!([streams[0].must_line(), streams[7].must_line()], ["0", "7"]);
     assert!(with_many < 5 * with_one, "CPU time grew from {with_one:?} to {with_many:?}");
+}
+
+#[test]
+fn filters_apply_to_large_messages() {
+    let hub = Hub::start();
+    let mut streams =
+        ["json?tags=a", "sse?tags=a", "json?tags=b"].map(|query| hub.stream(&format!("/ops/{query}"), &[]));
+    for (tags, letter) in [("a", "x"), ("b", "y"), ("a,b", "z")] {
+        hub.http(&format!("POST /ops?tags={tags}"), &[], letter.repeat(10_000)).ok();
+    }
+    let received = streams.each_mut().map(|stream| {
+        let lines = std::iter::repeat_with(|| stream.must_line());
+        let letters = lines.filter_map(|line| {
+            ['x', 'y', 'z'].into_iter().find(|letter| line.matches(*letter).count() >= 10_000)
+        });
+        letters.take(2).collect::<String>()
+    });
+    assert_eq!(received, ["xz", "xz", "yz"]);
+}
+
+#[test]
+fn a_replay_has_a_limited_number_of_wildcards() {
+    let hub = Hub::start();
+    let mut client = hub.client(Encoding::Json);
+    for channel in ["a", "a0.x", "a0.y", "a00.x", "b.x"] {
+        client.ask(&format!("publish {channel} x")).ok();
+    }
+    let subscribe = |count| {
+        let patterns: Vec<_> = (0..count).map(|n| format!("a{n}.*")).collect();
+        json!({"op": "subscribe", "channels": patterns, "since": "1h"})
+    };
+    assert_eq!(client.ask_object(subscribe(MAX_REPLAYED_PATTERNS + 1)).code(), "too-many");
+    client.ask_object(subscribe(MAX_REPLAYED_PATTERNS)).ok();
+    let replayed: Vec<_> = client.events_so_far().iter().map(|event| event.get("channel").clone()).collect();
+    assert_eq!(replayed, ["a0.x", "a0.y"]);
+}
+
+#[test]
+fn schedules_that_are_due_together_are_paced() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    // Encoded, this is 1.2 MB: more than an eighth of a queue.
+    let schedule = json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
+    for _ in 0..3 {
+        hub.operator().ask_object(schedule.clone()).ok();
+    }
+    hub.kill();
+    disk.sql("UPDATE schedule SET due_ms = 1");
+
+    // Overdue schedules wait five seconds for subscribers; a replay covers a slower start.
+    let hub = disk.hub().args(["--history-bytes", "8MiB"]).start();
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.ask_object(json!({"op": "hello", "ids": true})).ok();
+    subscriber.ask("subscribe ops since=1h").ok();
+    let times = [(); 3]
+        .map(|()| subscriber.event().get("id").as_str().unwrap().parse::<MessageId>().unwrap().unix_ms());
+    assert!(times.windows(2).all(|pair| pair[1] - pair[0] >= 100), "{times:?}");
 }

@@ -119,6 +119,10 @@ fn the_cli_uses_the_words_of_the_protocol() {
         assert!(hubbub(&hub, ["list", list]).ok().contains(row), "{list}");
     }
 
+    assert_eq!(hubbub(&hub, ["--name", "bob", "get", "name"]).ok(), "bob\n");
+    assert_eq!(hubbub(&hub, ["set", "name", "carol"]).ok(), "carol\n");
+    assert_eq!(hubbub(&hub, ["set", "welcome", "back", "at", "two"]).ok(), "back at two\n");
+
     let token = hub.token();
     hubbub(&hub, ["--token", &token, "welcome", "--scope", "server", "everyone"]).ok();
     let own = hubbub(&hub, ["--token", &token, "welcome", "mine"]);
