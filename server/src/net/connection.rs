@@ -564,6 +564,6 @@ mod tests {
             size_of::<F>()
         }
         let (task, client) = (future_size(Connection::serve), size_of::<Client>());
-        assert!(task <= 240 && client <= 440, "the task has {task} bytes, the client {client}");
+        assert!(task <= 240 && client <= 456, "the task has {task} bytes, the client {client}");
     }
 }

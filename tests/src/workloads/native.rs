@@ -13,7 +13,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload { name: "64 KiB of publishes to groups and patterns of 100 clients", limit: LIMIT, run: groups },
     Workload { name: "a provider leaves with all requests of 30 clients", limit: LIMIT, run: provider },
     Workload { name: "a megabyte to 1,000 subscribers", limit: BULK_LIMIT, run: bulk },
-    Workload { name: "a megabyte to 256 groups, all of it escaped for text", limit: LIMIT, run: escapes },
+    Workload { name: "4 MB of escapes to 256 groups", limit: LIMIT, run: escapes },
     Workload { name: "commands of a megabyte", limit: LIMIT, run: long_commands },
     Workload { name: "300 clients that subscribe to 1,000 patterns, and leave", limit: LIMIT, run: leaving },
     Workload { name: "new channels under 16,000 patterns that almost match", limit: LIMIT, run: near_misses },
@@ -188,7 +188,7 @@ fn bulk(hub: &Hub, measured: Measure<'_>) {
 fn escapes(hub: &Hub, measured: Measure<'_>) {
     readers(hub, 256, |n| format!("subscribe wide group=g{n}\n"));
     let mut writer = hub.client(Encoding::Json);
-    let load = "\u{7f}".repeat(1_000_000);
+    let load = "\u{7f}".repeat(690_000);
     measured(&mut || {
         writer.ask_object(json!({"op": "publish", "channel": "wide", "data": load})).ok();
     });

@@ -35,11 +35,11 @@ fn who_has_the_secret_joins_and_who_has_another_or_none_does_not() {
     let stranger = with_secret(builder("stranger"), &wrong).start();
     let naked = builder("naked").start();
     // Those who are outside are told why they may be; those who are inside who knocked.
-    stranger.logged("\"level\":\"warn\"");
-    naked.logged("\"level\":\"warn\"");
-    alpha.logged("\"level\":\"warn\"");
-    for (hub, log) in [(&stranger, stranger.log()), (&naked, naked.log()), (&alpha, alpha.log())] {
-        assert!(log.contains("secret"), "{}: {log}", hub.addr());
+    for hub in [&stranger, &naked, &alpha] {
+        let is_warning = |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
+        let log = wait::until("a warning about the secret", || {
+            Some(hub.log()).filter(|log| log.lines().any(is_warning))
+        });
         assert!(!log.contains(OLD) && !log.contains(NEW), "no secret is ever logged");
     }
     wait_one_hub(&[&alpha, &beta], wait::PATIENCE);

@@ -36,8 +36,13 @@ fn light_requests_overtake_a_running_heavy_request() {
 
 /// Checks that another client's heavy request overtakes the backlog.
 fn assert_gets_a_turn(hub: &Hub) {
-    let request = json!({"op": "request", "service": "fibonacci", "data": 5000, "timeout_ms": 3_600_000});
-    hub.client(Encoding::Json).ask_object(request).ok();
+    let request =
+        json!({"op": "request", "id": 1, "service": "fibonacci", "data": 5000, "timeout_ms": 3_600_000});
+    // The harness cannot parse a number of this size.
+    let mut socket = hub.socket();
+    socket.send(format!("{request}\n"));
+    let line = socket.must_line();
+    assert!(line.starts_with(r#"{"re":1,"ok":"#), "{line:.60}");
     assert!(hub.stat("requests_open") > 1_000, "the backlog was served first");
 }
 

@@ -15,6 +15,7 @@ fn fifty_thousand_wrong_passwords_disturb_nobody() {
     let hub = Hub::with(["--workers", "1"]);
     let mut admin = hub.operator();
     admin.ask("account add ann role=admin horse battery staple").ok();
+    admin.ask("allow everyone > read-write").ok();
     endure(&hub, SLACK + HASHING, |hub| {
         let lines = (0..GUESSES).map(|n| format!("login ann wrong password {n}\n")).collect::<String>();
         let mut throttled = 0;

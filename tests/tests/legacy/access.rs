@@ -25,17 +25,16 @@ fn clients_of_older_systems_may_do_what_everyone_may() {
     let fleet = || {
         let mut socket = hub.legacy("fleet");
         socket.send("get_cid\n");
-        socket.must_line()
+        socket.line()
     };
     admin.ask("deny everyone >").ok();
     assert_eq!((blob().trim(), points()), (r#"{"error": "internal error"}"#, 0));
     assert!(persistent().contains("\"code\":403"));
-    // Its run goes on, and nobody hears of it.
-    assert_eq!(fleet(), "set_cid:100");
+    assert_eq!(fleet(), None);
     assert_eq!(admin.events_so_far(), []);
     admin.ask("allow everyone > read-write").ok();
     assert_eq!((blob().trim(), points()), ("[3, 5, 5]", 81));
     assert!(persistent().contains("uuid-res"));
-    assert!(fleet().starts_with("set_cid:"));
+    assert!(fleet().unwrap().starts_with("set_cid:"));
     assert_eq!(admin.event().get("channel").as_str().unwrap().split('.').next(), Some("fleet"));
 }

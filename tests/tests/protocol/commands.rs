@@ -64,6 +64,7 @@ fn every_verb_and_alias_is_understood(encoding: Encoding) {
                 }
                 "access" | "account" | "token" | "allow" | "deny" | "kick" | "ban" | "unban" => {
                     let mut admin = hub.operator();
+                    admin.ask("allow everyone > read-write").ok();
                     admin.ask("account add root role=admin").ok();
                     let name = format!("bob-{word}");
                     let arguments = match *word {

@@ -103,20 +103,6 @@ fn the_operator_cannot_be_banned() {
 }
 
 #[test]
-fn the_fleet_port_needs_a_rule() {
-    let hub = Hub::with(["--legacy", "fleet=127.0.0.1:0"]);
-    let mut operator = with_admin(&hub);
-    let first_line = || {
-        let mut tester = hub.legacy("fleet");
-        tester.send("get_cid\n");
-        tester.line()
-    };
-    assert_eq!(first_line(), None);
-    operator.ask("allow everyone fleet.> write").ok();
-    assert!(first_line().unwrap().starts_with("set_cid"));
-}
-
-#[test]
 fn a_server_closes_when_an_unlinked_one_on_its_database_creates_an_account() {
     let Some(postgres) = postgres::shared() else { return };
     let url = postgres.database();

@@ -232,8 +232,10 @@ fn worker_time_is_shared_by_account_not_by_connection() {
         client.say_object(request(1_000_000));
     }
     hub.client(Encoding::Json).ask("login root battery-staple").ok();
-    other.ask_object(request(100_000)).json();
-    assert!(hub.stat("requests_open") > 20);
+    other.say_object(request(100_000));
+    // The harness cannot parse a number of this size.
+    assert!(other.socket().must_line().contains(r#""ok":{"data":259740"#));
+    assert!(hub.operator().ask("stats").json()["requests_open"].as_u64().unwrap() > 20);
 }
 
 #[test]
