@@ -108,7 +108,7 @@ impl Files {
         Ok(true)
     }
 
-    /// Lists the stored files, and removes expired ones. An empty file `NAME@PRINCIPAL` records the owner of `NAME`,
+    /// Lists the stored files, and removes expired ones. An empty file `NAME@TENANT` records the owner of `NAME`,
     /// which keeps the owner out of the URL.
     fn scan(&self) -> io::Result<Vec<Stored>> {
         create_private_dir(&self.folder)?;
