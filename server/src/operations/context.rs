@@ -42,7 +42,7 @@ pub struct Server {
     /// The tokens that each account has created.
     pub(super) token_quota: WindowQuota,
     /// The bytes of dead letters that each read-only account has stored.
-    pub(super) dead_letter_quota: WindowQuota,
+    pub(super) dead_letter_quota: Arc<WindowQuota>,
     /// The commands that have changed the ACLs since connected clients were last re-authorized.
     pub awaiting_enforcement: Mutex<Vec<Arc<PendingCommand>>>,
     /// The password verifier and login throttle.
@@ -74,7 +74,7 @@ impl Server {
             strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
             quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
-            dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES),
+            dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES).into(),
             awaiting_enforcement: Mutex::default(),
             passwords: Passwords::default(),
             hub,

@@ -9,11 +9,14 @@ use super::publish::deliver;
 use crate::store::Job;
 use futures::channel::oneshot;
 use hubbub_hub::queues::Queue;
-use hubbub_hub::{Batch, Hub, Item, Key, Publisher, Reach};
+use hubbub_hub::quota::WindowQuota;
+use hubbub_hub::{Batch, Hub, Item, Key, Principal, Publisher, Reach};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::names::ClientName;
 use hubbub_store::{Adds, Error, Transaction};
+use std::sync::Arc;
+use std::time::Instant;
 
 /// Dead letters per commit, and their payload bytes. A guess at a millisecond of delivering.
 const MAX_LETTERS: usize = 500;
@@ -37,7 +40,8 @@ impl Server {
     /// fails, and the jobs then remain in their queue.
     pub fn publish_dead_letters(&self, key: Key, batch: &mut Batch) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
-        let mut letters = Box::new(DeadLetters { key, jobs: Vec::new(), runs: Vec::new(), done });
+        let mut letters =
+            Box::new(DeadLetters { key, jobs: Vec::new(), runs: Vec::new(), charge: None, done });
         match (letters.prepare(self, batch), &self.store) {
             (Err(refusal), _) => {
                 log::warn!(group = &*letters.key.1; "cannot publish dead letters yet: {refusal}")
@@ -55,7 +59,37 @@ struct DeadLetters {
     /// The positions of their jobs in the queue.
     jobs: Vec<u64>,
     runs: Vec<Durable>,
+    /// Set if the group's owner may only read its channels.
+    charge: Option<Charge>,
     done: oneshot::Sender<()>,
+}
+
+/// Bytes consumed from an account's quota of dead letters. They are refunded on drop, because a failed commit is retried.
+struct Charge {
+    quota: Arc<WindowQuota>,
+    account: String,
+    bytes: u64,
+}
+
+impl Charge {
+    /// Consumes more bytes. Returns false if they exceed the quota.
+    fn add(&mut self, bytes: u64, now: Instant) -> bool {
+        let fits = self.quota.consume(&self.account, bytes, now);
+        if fits {
+            self.bytes += bytes;
+        }
+        fits
+    }
+
+    fn commit(mut self) {
+        self.bytes = 0;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.quota.refund(&self.account, self.bytes);
+    }
 }
 
 impl DeadLetters {
@@ -63,7 +97,12 @@ impl DeadLetters {
     fn prepare(&mut self, server: &Server, batch: &mut Batch) -> Result<()> {
         let (hub, group) = (&server.hub, &self.key.1);
         let channel = hub.channels.open(&format!("$dead.{group}"), batch.now)?;
-        let reader = server.read_only_owner(&self.key).map(|owner| owner.namespace());
+        let charge = |owner: Principal| Charge {
+            quota: server.dead_letter_quota.clone(),
+            account: owner.namespace(),
+            bytes: 0,
+        };
+        self.charge = server.read_only_owner(&self.key).map(charge);
         let mut discarded = 0;
         for (place, message) in
             hub.queues.with(&self.key, |group| next_letters(&group.queue)).unwrap_or_default()
@@ -71,8 +110,7 @@ impl DeadLetters {
             self.jobs.push(place);
             let headers = message.headers_json();
             let bytes = ROW_BYTES + message.data.get().len() + headers.as_deref().map_or(0, str::len);
-            let fits = |account| server.dead_letter_quota.consume(account, bytes as u64, batch.now.instant);
-            if !reader.as_deref().is_none_or(fits) {
+            if self.charge.as_mut().is_some_and(|charge| !charge.add(bytes as u64, batch.now.instant)) {
                 discarded += 1;
                 continue;
             }
@@ -147,7 +185,10 @@ impl Job for DeadLetters {
             return self.runs.iter().for_each(Durable::roll_back);
         }
 
-        let DeadLetters { key, jobs, runs, done } = *self;
+        let DeadLetters { key, jobs, runs, charge, done } = *self;
+        if let Some(charge) = charge {
+            charge.commit();
+        }
         for run in runs {
             Box::new(run).finish(Ok(()), hub, batch);
         }

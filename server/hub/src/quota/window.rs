@@ -32,6 +32,13 @@ impl WindowQuota {
         }
         fits
     }
+
+    /// Returns units that were consumed, but not used.
+    pub fn refund(&self, account: &str, amount: u64) {
+        if let Some((_, used)) = self.used.lock().get_mut(account) {
+            *used = used.saturating_sub(amount);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -46,6 +53,8 @@ mod tests {
             [6, 6, 4, 1].map(|amount| quota.consume("eve", amount, start)),
             [true, false, true, false]
         );
+        quota.refund("eve", 1);
+        assert_eq!([1, 1].map(|amount| quota.consume("eve", amount, start)), [true, false]);
         assert!(quota.consume("bob", 10, start));
         assert!(quota.consume("eve", 10, start + window));
     }
