@@ -294,7 +294,7 @@ impl ChannelManager {
 
     /// Queues a run from another server to the subscribers here. Returns how many there are.
     pub fn deliver(&self, run: &Run<'_>, wanted: Wanted<'_>, batch: &mut Batch) -> Result<u64, Refusal> {
-        let mut channel = self.open_for(run.channel, 0, Tenant::default, batch.now)?;
+        let mut channel = self.open_for(run.channel, 0, || IdleChannels::PEERS, batch.now)?;
         loop {
             let delivered = match run.is_ordered {
                 true => channel.deliver_in_order(run, wanted, &self.matcher, &self.order, batch),
@@ -313,7 +313,7 @@ impl ChannelManager {
             return;
         }
         // If there is no room for it, nobody here can listen either.
-        if let Ok(channel) = self.open(name, now) {
+        if let Ok(channel) = self.open_as(name, || IdleChannels::key(IdleChannels::PEERS), now) {
             channel.hear_of(last, &self.matcher, &self.order, &mut Batch::new(now));
         }
     }

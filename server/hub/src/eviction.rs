@@ -14,6 +14,9 @@ use std::sync::Arc;
 pub(crate) struct IdleChannels(HashMap<u64, Turns, foldhash::fast::RandomState>);
 
 impl IdleChannels {
+    /// The tenant of channels that messages from other servers open. Their publishers are not known here.
+    pub(crate) const PEERS: Tenant = Tenant { id: 2, tier: Tier::Account };
+
     /// Returns the key of a tenant's queue. Addresses are cheap, so all anonymous clients share one.
     pub(crate) fn key(tenant: Tenant) -> u64 {
         match tenant.tier {

@@ -147,9 +147,10 @@ impl Answers {
     }
 }
 
-/// Returns the scope of a key: the text before a tab, which keys of clients cannot contain.
+/// Returns the eviction queue of a key: the text before a tab, which keys of clients cannot contain. Addresses, which start with
+/// `@`, are cheap and share one queue.
 fn scope(key: &str) -> &str {
-    key.split_once('\t').map_or("", |(scope, _)| scope)
+    key.split_once('\t').map(|(scope, _)| scope).filter(|scope| !scope.starts_with('@')).unwrap_or_default()
 }
 
 impl Once {

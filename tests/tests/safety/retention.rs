@@ -2,7 +2,7 @@
 
 use crate::fixture::{account, history, login, pipeline, with_admin};
 use hubbub_tests::disk::Store;
-use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Disk, Hub};
+use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Cluster, Disk, Hub};
 
 on_every_store!(
     a_start_without_keep_preserves_a_durable_channel,
@@ -225,4 +225,22 @@ fn the_creator_of_a_channel_cannot_erase_what_others_publish() {
     for line in ["create audit keep=1d", "create audit keep=none", "delete audit"] {
         assert_eq!(eve.ask(line).code(), "not-allowed", "{line}");
     }
+}
+
+#[test]
+fn a_flood_of_new_channels_on_a_peer_evicts_no_local_one() {
+    let cluster = Cluster::with(2, |_, builder| builder.args(["--max-channels", "50"]));
+    cluster.wait_joined();
+    let mut operator = with_admin(cluster.hub(0));
+    operator.ask("publish status evidence").ok();
+    let eve = account(&mut operator, "eve", "read-write=eve.>");
+    let [mut subscriber, mut publisher] = [0, 1].map(|at| login(cluster.hub(at), &eve));
+    subscriber.ask("subscribe eve.>").ok();
+    wait::until("the subscription", || {
+        (publisher.ask("publish eve.first x").json()["subscribers"] == 1).then_some(())
+    });
+
+    pipeline(&mut publisher, &(0..200).map(|n| format!("publish eve.{n} x")).collect::<Vec<_>>());
+    while subscriber.event().get("channel") != "eve.199" {}
+    assert_eq!(history(&mut operator, "status"), ["evidence"]);
 }
