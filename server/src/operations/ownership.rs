@@ -11,7 +11,7 @@ use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo};
 use hubbub_hub::{Batch, Client, Hub, Key, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_QUEUES_PER_ACCOUNT};
+use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_QUEUES_PER_ACCOUNT, QUEUE_LIVES};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
@@ -100,7 +100,12 @@ impl Server {
     ) -> Result<()> {
         let Server { hub, access, .. } = self;
         let ((pattern, group), login) = (key, caller.login.as_deref());
-        let (owner, exists) = (self.group_owner(pattern, group), hub.queues.with(key, |_| ()).is_some());
+        let exists = hub.queues.with(key, |_| ()).is_some();
+        // The record of an owner may arrive before its group, and outlives a group that has expired.
+        let claimed_ms = access.records().at_ms(&records::group(group, pattern.as_str()));
+        let is_recent =
+            claimed_ms.is_some_and(|at_ms| batch.now.unix_ms - at_ms < QUEUE_LIVES.as_millis() as i64);
+        let owner = self.group_owner(pattern, group).filter(|_| exists || is_recent);
         // Read access suffices to create a group, but not to take over the jobs of one that has lost its owner.
         if exists || owner.is_some() || *caller.principal() == Principal::Anonymous {
             self.may_join(login, pattern, group)?;
