@@ -57,6 +57,11 @@ impl Scheduled {
         }
     }
 
+    /// Returns the sender's address if it was anonymous. The ban of an address affects no schedule of an account.
+    pub fn anonymous_ip(&self) -> Option<IpAddr> {
+        self.ip.filter(|_| self.principal == Some(Principal::Anonymous))
+    }
+
     /// Returns the account or address whose quota it counts towards.
     fn owner(&self) -> Option<Owner> {
         match self.principal.as_ref().and_then(Principal::account) {

@@ -214,12 +214,13 @@ impl Server {
         Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)
     }
 
-    /// Cancels the schedules whose principal was revoked, or whose address was banned.
+    /// Cancels the schedules whose principal was revoked, and those of banned anonymous clients.
     pub fn revoke_schedules(&self, now_ms: i64) {
         let mut verdicts = HashMap::new();
         let revoked = self.hub.schedules.lock().revoke(|one| {
             let owner = self.access.schedule_owner(one.principal.as_ref(), &one.from);
-            *verdicts.entry((owner, one.ip)).or_insert_with_key(|(owner, ip)| {
+            let ip = one.anonymous_ip();
+            *verdicts.entry((owner, ip)).or_insert_with_key(|(owner, ip)| {
                 self.access.check_not_revoked(owner, now_ms).is_err()
                     || ip.is_some_and(|ip| self.access.may_connect(ip, now_ms).is_err())
             })
@@ -233,7 +234,7 @@ impl Server {
     /// Publishes a schedule with the current rights of its principal. Returns false if the message is committed first,
     /// in the transaction that deletes the schedule.
     fn publish_scheduled(&self, one: &Arc<Scheduled>, batch: &mut Batch) -> Result<bool> {
-        if let Some(ip) = one.ip {
+        if let Some(ip) = one.anonymous_ip() {
             self.access.may_connect(ip, batch.now.unix_ms)?;
         }
         let login = self.access.login(self.access.schedule_owner(one.principal.as_ref(), &one.from));

@@ -219,13 +219,16 @@ fn a_revocation_is_enforced_before_the_next_pipelined_command() {
 }
 
 #[test]
-fn the_ban_of_an_address_cancels_its_schedules() {
+fn the_ban_of_an_address_cancels_its_anonymous_schedules() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     operator.ask("allow everyone ops write").ok();
     for addr in ["192.0.2.1", "192.0.2.2"] {
         visit(&hub, addr, "POST /ops?in=1h", "x").ok();
     }
+    let authorization = format!("Authorization: Bearer {}", token(&mut operator, "ann"));
+    hub.http("POST /ops?in=1h", &[&authorization, "X-Forwarded-For: 192.0.2.1"], "x").ok();
+
     operator.ask("ban 192.0.2.1").ok();
-    assert_eq!(schedules(&mut operator), 1);
+    assert_eq!(schedules(&mut operator), 2);
 }
