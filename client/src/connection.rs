@@ -280,12 +280,13 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     if incoming.is_empty() {
         return None;
     }
-    let mut effects = Effects::default();
+    let (mut effects, mut needs_login) = (Effects::default(), false);
     {
         let mut session = shared.session.lock();
         for one in incoming.drain(..) {
             if needs_fallback_login(&one, &session, &shared.options) {
-                return Some("the hub requires a login now".to_owned().into());
+                needs_login = true;
+                break;
             }
             session.handle(one, &mut effects);
         }
@@ -301,6 +302,9 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     }
     if let Some(passed) = effects.passed {
         shared.out.passed(passed);
+    }
+    if needs_login {
+        return Some("the hub requires a login now".to_owned().into());
     }
     let closing = effects.closing?;
     let Closing { why: Refusal { code, message, .. }, retry_ms, mut elsewhere, .. } = closing;
