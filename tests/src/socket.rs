@@ -1,7 +1,7 @@
 //! One blocking TCP connection. Every operation has a deadline. It handles bytes, lines and frames, and does not
 //! interpret them.
 
-use crate::wait::PATIENCE;
+use crate::wait::patience;
 use rustix::net::{bind, connect, socket, AddressFamily, SocketType};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -34,13 +34,13 @@ impl Socket {
 
     /// Connects.
     pub fn try_connect(addr: SocketAddr) -> std::io::Result<Socket> {
-        Socket::over(TcpStream::connect_timeout(&addr, PATIENCE)?)
+        Socket::over(TcpStream::connect_timeout(&addr, patience())?)
     }
 
     fn over(stream: TcpStream) -> std::io::Result<Socket> {
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        Ok(Socket { stream, came: Vec::new(), used: 0, ended: false, patience: PATIENCE })
+        stream.set_write_timeout(Some(patience()))?;
+        Ok(Socket { stream, came: Vec::new(), used: 0, ended: false, patience: patience() })
     }
 
     /// The underlying stream, for tests that need special operations.

@@ -7,7 +7,7 @@ mod native;
 mod nats;
 
 use crate::brokers::{Connect, Nats};
-use crate::{process, Hub, Socket};
+use crate::{process, wait, Hub, Socket};
 use std::io::{ErrorKind, Read};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -102,6 +102,7 @@ impl Workload {
     /// Runs the workload on a new hub. Returns the slowest ping of a bystander on each of [`Protocol::ALL`].
     pub fn measure(&self, clock: Clock) -> [Duration; 4] {
         process::many_descriptors();
+        wait::allow_long_operations();
         let hub = Hub::with(["--max-clients", "6000", "--nats", "127.0.0.1:0"]);
         let mut worst = None;
         (self.run)(&hub, &mut |operation| worst = Some(ping_during(&hub, clock, operation)));

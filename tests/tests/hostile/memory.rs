@@ -116,6 +116,7 @@ fn channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 
 #[test]
 fn everything_together_stays_within_the_total_and_is_free_again() {
+    wait::allow_long_operations();
     many_descriptors();
     let hub = hub::builder().args(["--max-memory", &LIMIT.to_string(), "--max-clients", "5000"]).start();
     let hogs: &[(&str, Hog)] = &[
