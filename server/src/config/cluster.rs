@@ -336,6 +336,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secrets");
         let read = |content: &[u8], mode: u32| {
+            // Only root can overwrite a read-only file.
+            let _ = fs::remove_file(&path);
             fs::write(&path, content).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             read_secrets(&path)
