@@ -162,7 +162,8 @@ fn a_server_is_started_found_and_ended() {
     assert_eq!((elsewhere.code, &*elsewhere.stdout), (Some(1), "blob server not running at 127.0.0.1:1\n"));
     let elsewhere = life(dir.path(), &["shutdown", "--at", "127.0.0.2"]);
     assert!(elsewhere.failed(1).contains("is not running at 127.0.0.2:9500"), "{elsewhere:?}");
-    assert_eq!(life(dir.path(), &["status", "--at", &addr]).stdout, life(dir.path(), &["status"]).stdout);
+    let without_uptime = |args: &[&str]| life(dir.path(), args).ok().split(" (").next().unwrap().to_owned();
+    assert_eq!(without_uptime(&["status", "--at", &addr]), without_uptime(&["status"]));
 
     let ended = life(dir.path(), &["--at", &addr, "shutdown"]);
     assert_eq!(ended.ok(), format!("blob server ended: pid {pid}, {addr}\n"));
