@@ -47,7 +47,7 @@ struct Saved {
 pub struct Place {
     path: PathBuf,
     /// No other run may use the same name.
-    _lock: File,
+    lock: File,
     since: Option<Since>,
     newest: Option<MessageId>,
     seen: Seen,
@@ -119,7 +119,7 @@ impl Place {
         }
         Ok(Place {
             path,
-            _lock: lock,
+            lock,
             since,
             newest,
             seen,
@@ -251,6 +251,8 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         self.save();
+        // Closing is not enough: a forked child shares the lock until its `exec`.
+        let _ = self.lock.unlock();
     }
 }
 

@@ -199,7 +199,7 @@ mod tests {
             fs::rename(dir.path().join("3.pid"), dir.path().join(PID_FILE)).unwrap();
             let usual = Some(dir.path().to_owned());
             assert_eq!(data_folder_of(&dir.path().join("absent"), usual.clone(), addrs), usual);
-            drop(held);
+            held.unlock().unwrap();
             assert_eq!(data_folder_of(dir.path(), usual, addrs), None, "nobody holds the pid file");
             drop(accepted);
         }

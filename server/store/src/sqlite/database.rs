@@ -1,7 +1,7 @@
 //! The one writer of the database: opens the file, begins transactions, and deletes what is too old.
 
 use super::counts::Counts;
-use super::files::Files;
+use super::files::{Files, Lock};
 use super::schema::{self, APPLICATION_ID, STEPS};
 use super::transaction::{delete_oldest, Memory};
 use super::{SqliteReader, SqliteTransaction};
@@ -9,7 +9,6 @@ use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
-use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ pub struct Sqlite {
     memory: Memory,
     server: u16,
     durability: Durability,
-    _lock: File,
+    _lock: Lock,
 }
 
 /// For so long, keys of messages are remembered: the publisher may repeat one for two minutes.

@@ -15,6 +15,17 @@ pub struct Files {
     pub database: PathBuf,
 }
 
+/// The exclusive lock of a database, released on drop.
+#[derive(Debug)]
+pub struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread has forked shares the lock until its `exec`.
+        let _ = self.0.unlock();
+    }
+}
+
 impl Files {
     pub fn new(folder: &Path) -> Files {
         Files { database: folder.join("hubbub.db") }
@@ -24,13 +35,13 @@ impl Files {
         with_suffix(&self.database, suffix)
     }
 
-    /// Claims the database for this process, as long as the returned file is open.
-    pub fn lock(&self) -> Result<File, Error> {
+    /// Claims the database for this process, until the lock is dropped.
+    pub fn lock(&self) -> Result<Lock, Error> {
         let path = self.beside(".lock");
         let cannot = |error| Error::io(format!("cannot lock {}", path.display()), error);
         let file = private().open(&path).map_err(cannot)?;
         match file.try_lock() {
-            Ok(()) => Ok(file),
+            Ok(()) => Ok(Lock(file)),
             Err(TryLockError::Error(error)) => Err(cannot(error)),
             Err(TryLockError::WouldBlock) => {
                 let message = format!("another server uses this database: it has locked {}", path.display());
@@ -91,4 +102,22 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
     PathBuf::from(name)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn an_inherited_descriptor_does_not_keep_the_lock() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = Files::new(folder.path());
+        let lock = files.lock().unwrap();
+        let _inherited = lock.0.try_clone().unwrap();
+        assert_eq!(files.lock().unwrap_err().kind, Kind::InUse);
+
+        drop(lock);
+        files.lock().unwrap();
+    }
 }
