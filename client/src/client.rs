@@ -341,7 +341,7 @@ impl Client {
 
     pub(crate) fn end_subscription(&self, id: u64) {
         let shared = &self.handle.shared;
-        shared.out.send_now(|lines| shared.session.lock().unsubscribe(id, lines));
+        shared.out.send_now(|lines| shared.session.lock().unsubscribe(id, None, lines));
     }
 
     /// Sends a message to one client, `NAME` or `NAME@SERVER`.
@@ -414,7 +414,7 @@ impl Client {
     }
 
     pub(crate) fn end_service(&self, service: &str) {
-        self.send_now(|session| match session.unserve(service) {
+        self.send_now(|session| match session.unserve(service, None) {
             true => line::unserve(service, session.next_id()),
             false => Vec::new(),
         });

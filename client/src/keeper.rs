@@ -99,7 +99,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, mut connection: Connection) {
         attach(&shared, &next, false);
         connection = next;
     }
-    shared.session.lock().end();
+    shared.session.lock().end(None);
 }
 
 /// Tries until there is a connection; `None` if the client is closed first, or may not log in any more. With `rounds`, the delays keep growing
@@ -150,7 +150,9 @@ async fn reconnect(shared: &Shared, lost: &str, end: End, rounds: &mut u32) -> O
 /// The hub lets this client in no more: trying again would change nothing.
 fn give_up(shared: &Shared, refusal: Refusal) {
     shared.out.close(&refusal.to_string());
-    shared.session.lock().tell(Event::Refused(refusal));
+    let mut session = shared.session.lock();
+    session.tell(Event::Refused(refusal.clone()));
+    session.end(Some(&refusal));
 }
 
 /// Servers share their accounts, so if none takes the client and one refuses its login, that counts.

@@ -3,6 +3,7 @@
 //! the lock.
 
 use futures::Stream;
+use hubbub_shared::Refusal;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -38,6 +39,8 @@ struct State<T> {
     wants_room: Option<Waker>,
     /// No more items will come. The reader gets the remaining ones, and then the end.
     ended: bool,
+    /// The refusal that ended the queue.
+    refusal: Option<Refusal>,
     /// The reader is gone.
     abandoned: bool,
 }
@@ -52,7 +55,7 @@ pub(crate) struct Receiver<T> {
 /// Creates a queue for at most this many items and bytes.
 pub(crate) fn queue<T: Item>(max_items: usize, max_bytes: usize) -> (Arc<Queue<T>>, Receiver<T>) {
     let (items, bytes, ended, abandoned) = (VecDeque::new(), 0, false, false);
-    let state = State { items, bytes, waker: None, wants_room: None, ended, abandoned };
+    let state = State { items, bytes, waker: None, wants_room: None, ended, refusal: None, abandoned };
     let queue = Arc::new(Queue { state: Mutex::new(state), max_items, max_bytes });
     (queue.clone(), Receiver { queue, batch: VecDeque::new() })
 }
@@ -114,10 +117,11 @@ impl<T: Item> Queue<T> {
         }
     }
 
-    /// Ends the queue. The reader still gets the remaining items.
-    pub(crate) fn end(&self) {
+    /// Ends the queue, because of a refusal or not. The reader still gets the remaining items.
+    pub(crate) fn end(&self, refusal: Option<&Refusal>) {
         let mut state = self.state.lock();
         state.ended = true;
+        state.refusal = refusal.cloned();
         let wants_room = state.wants_room.take();
         wake(state);
         wants_room.into_iter().for_each(Waker::wake);
@@ -169,6 +173,11 @@ impl<T: Item + Unpin> Stream for Receiver<T> {
 }
 
 impl<T> Receiver<T> {
+    /// Returns the refusal that ended the queue.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        self.queue.state.lock().refusal.clone()
+    }
+
     /// Takes all items.
     pub(crate) fn drain(&mut self) -> VecDeque<T> {
         let mut all = std::mem::take(&mut self.batch);
@@ -215,7 +224,7 @@ mod tests {
         }
         assert_eq!(queue.push(vec![4]), Err(vec![4]), "the items are used up");
         queue.mark(|items| items.push_back(Vec::new()));
-        queue.end();
+        queue.end(None);
         let rest: Vec<_> = receiver.collect().now_or_never().unwrap();
         assert_eq!(rest, [vec![1], vec![2], vec![3], vec![]]);
     }

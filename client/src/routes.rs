@@ -16,6 +16,7 @@ use crate::terms::Member;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{is_inbox, Pattern};
+use hubbub_shared::Refusal;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -156,9 +157,9 @@ impl Routes {
     }
 
     /// Removes a subscription. Returns the patterns that no other subscription here has.
-    pub(crate) fn remove(&mut self, id: Id) -> Vec<Pattern> {
+    pub(crate) fn remove(&mut self, id: Id, refusal: Option<&Refusal>) -> Vec<Pattern> {
         let Some(sub) = self.subscriptions.remove(&id) else { return Vec::new() };
-        sub.queue.end();
+        sub.queue.end(refusal);
         self.replaying.retain(|other| *other != id);
         for_each(&mut self.channels, &sub.patterns, |channel| channel.to.retain(|target| target.id != id));
         if sub.patterns.iter().any(Pattern::is_wild) {
@@ -174,12 +175,12 @@ impl Routes {
     }
 
     /// The hub has ended the subscription to a pattern. What was subscribed to nothing else ends here, too.
-    pub(crate) fn close(&mut self, pattern: &str) {
+    pub(crate) fn close(&mut self, pattern: &str, refusal: &Refusal) {
         let with_it = self.subscriptions.iter().filter(|(_, sub)| sub.has(pattern));
         for id in with_it.map(|(id, _)| *id).collect::<Vec<_>>() {
             match self.subscriptions.get_mut(&id) {
                 Some(sub) if sub.patterns.len() > 1 => sub.patterns.retain(|own| own.as_str() != pattern),
-                _ => drop(self.remove(id)),
+                _ => drop(self.remove(id, Some(refusal))),
             }
         }
         if let Ok(pattern) = Pattern::parse(pattern) {
@@ -356,9 +357,9 @@ impl Routes {
     }
 
     /// Ends every subscription.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn end(&mut self, refusal: Option<&Refusal>) {
         for (_, sub) in self.subscriptions.drain() {
-            sub.queue.end();
+            sub.queue.end(refusal);
         }
         self.channels.clear();
         self.replaying.clear();
@@ -639,7 +640,7 @@ mod tests {
         let mut routes = Routes::new(true);
         drop(subscribe(&mut routes, 1, &["ops"], None));
         routes.deliver(message("ops", "a", 1));
-        assert_eq!(routes.remove(1), [Pattern::parse("ops").unwrap()]);
+        assert_eq!(routes.remove(1, None), [Pattern::parse("ops").unwrap()]);
         assert!(routes.channels.is_empty());
         let (sender, mut receiver) = queue(4, 1 << 20);
         routes.add(2, vec![Pattern::parse("ops").unwrap()], None, None, sender);
@@ -654,9 +655,9 @@ mod tests {
         let mut routes = Routes::new(true);
         let _first = subscribe(&mut routes, 1, &["ops", "deploys"], None);
         let _second = subscribe(&mut routes, 2, &["ops"], None);
-        assert_eq!(routes.remove(1), [Pattern::parse("deploys").unwrap()]);
-        assert_eq!(routes.remove(2), [Pattern::parse("ops").unwrap()]);
-        assert!(routes.remove(2).is_empty());
+        assert_eq!(routes.remove(1, None), [Pattern::parse("deploys").unwrap()]);
+        assert_eq!(routes.remove(2, None), [Pattern::parse("ops").unwrap()]);
+        assert!(routes.remove(2, None).is_empty());
     }
 
     #[test]

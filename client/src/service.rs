@@ -6,6 +6,7 @@ use crate::line::{self, Line};
 use crate::queue::{Item, Receiver};
 use futures::Stream;
 use hubbub_shared::event::Request;
+use hubbub_shared::Refusal;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::pin::Pin;
@@ -50,6 +51,12 @@ pub struct Requests {
 }
 
 impl Requests {
+    /// Returns the refusal with which the hub ended the service: a right or the login was revoked, or it could not be
+    /// restored after a reconnect. `None` while it is active, and if it ended for another reason.
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.receiver.refusal()
+    }
+
     /// Withdraws the service, and waits until the hub has processed that. Requests that were not taken are answered
     /// with an error.
     ///

@@ -195,8 +195,8 @@ impl Session {
     }
 
     /// Removes a service. Returns false if this client did not offer it.
-    pub(crate) fn unserve(&mut self, service: &str) -> bool {
-        self.services.remove(service).map(|service| service.queue.end()).is_some()
+    pub(crate) fn unserve(&mut self, service: &str, refusal: Option<&Refusal>) -> bool {
+        self.services.remove(service).map(|service| service.queue.end(refusal)).is_some()
     }
 
     /// A new event stream. The first has the events since connecting, later ones only new events.
@@ -204,7 +204,7 @@ impl Session {
         self.first.take().unwrap_or_else(|| {
             let (listener, receiver) = events::listener();
             match self.ended {
-                true => listener.end(),
+                true => listener.end(None),
                 false => self.listeners.push(listener),
             }
             receiver
@@ -243,11 +243,9 @@ impl Session {
             Incoming::Event(event::Event::Direct(direct)) => self.tell(Event::Direct(direct)),
             Incoming::Event(event::Event::Request(request)) => self.requested(request, &mut effects.lines),
             Incoming::Event(event::Event::Notice(notice)) => {
-                let revoked = notice.channel.clone().filter(|_| notice.code == "access");
-                // The reason is queued before the subscription ends.
-                self.tell(Event::Notice(notice));
-                if let Some(channel) = revoked {
-                    self.routes.close(&channel);
+                self.tell(Event::Notice(notice.clone()));
+                if notice.code == "access" {
+                    self.revoke(notice);
                 }
             }
             Incoming::Event(event::Event::Closing(closing)) => {
@@ -259,6 +257,14 @@ impl Session {
             Incoming::Event(event::Event::Unknown(name)) => {
                 log::debug!("ignored an event of another release: {name}");
             }
+        }
+    }
+
+    /// Ends the subscription that an `access` notice names.
+    fn revoke(&mut self, notice: Notice) {
+        let refusal = Refusal::new(Code::NotAllowed, notice.message);
+        if let Some(channel) = &notice.channel {
+            self.routes.close(channel, &refusal);
         }
     }
 
@@ -311,9 +317,9 @@ impl Session {
                 // What was missed cannot be read. What comes from now on can be had.
                 return self.subscribe_again(*id, &mut effects.lines);
             }
-            (About::Subscribe(id), Err(_)) => self.unsubscribe(*id, &mut effects.lines),
+            (About::Subscribe(id), Err(refusal)) => self.unsubscribe(*id, Some(refusal), &mut effects.lines),
             (About::Serve(_), Ok(_)) => {}
-            (About::Serve(service), Err(_)) => drop(self.unserve(service)),
+            (About::Serve(service), Err(refusal)) => drop(self.unserve(service, Some(refusal))),
         }
         match pending.to {
             Some(to) => drop(to.send(result.map_err(Error::Refused))),
@@ -352,8 +358,8 @@ impl Session {
     }
 
     /// Ends a subscription here. Also unsubscribes from those patterns at the hub that no other subscription has.
-    pub(crate) fn unsubscribe(&mut self, id: Id, lines: &mut Vec<u8>) {
-        let gone = self.routes.remove(id);
+    pub(crate) fn unsubscribe(&mut self, id: Id, refusal: Option<&Refusal>, lines: &mut Vec<u8>) {
+        let gone = self.routes.remove(id, refusal);
         if !gone.is_empty() {
             lines.extend(line::unsubscribe(&gone, self.next_id()));
         }
@@ -430,16 +436,16 @@ impl Session {
         self.tell(Event::Reconnected { name, server, addr, before });
     }
 
-    /// The client is closed for good. All streams end.
-    pub(crate) fn end(&mut self) {
+    /// The client is closed for good. All streams end, with the refusal if the hub has refused its login.
+    pub(crate) fn end(&mut self, refusal: Option<&Refusal>) {
         self.ended = true;
         self.pending.clear();
-        self.routes.end();
+        self.routes.end(refusal);
         for (_, service) in std::mem::take(&mut self.services) {
-            service.queue.end();
+            service.queue.end(refusal);
         }
         for listener in self.listeners.drain(..) {
-            listener.end();
+            listener.end(None);
         }
     }
 }

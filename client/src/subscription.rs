@@ -7,11 +7,12 @@ use crate::queue::Receiver;
 use crate::routes::Id;
 use futures::Stream;
 use hubbub_shared::message_id::MessageId;
+use hubbub_shared::Refusal;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A subscription: a stream of [`Delivery`]. It ends when it or the client is closed, or when the hub refuses to
-/// restore it after reconnecting ([`crate::Event::Refused`] has the reason). Dropping it unsubscribes.
+/// A subscription: a stream of [`Delivery`]. It ends when it or the client is closed, or when the hub revokes it or
+/// refuses to restore it ([`Subscription::refusal`] has the reason). Dropping it unsubscribes.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -46,6 +47,12 @@ impl Subscription {
     /// there too. `None` for one that started in the past, and for hubs without ids.
     pub fn start(&self) -> Option<MessageId> {
         self.start
+    }
+
+    /// Returns the refusal with which the hub ended the subscription: a right or the login was revoked, or it could not be
+    /// restored after a reconnect. `None` while it is active, and if it ended for another reason.
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.receiver.refusal()
     }
 
     /// Ends the subscription, and waits until the hub has processed that.

@@ -116,7 +116,7 @@ fn a_request_beyond_the_limit_is_refused_at_once() {
     let effects = feed(&mut session, &[request, request]);
     assert!(text(&effects.lines).contains("too many requests"));
     assert_eq!(requests.next().now_or_never().unwrap().unwrap().from, "al");
-    assert!(session.unserve("add") && !session.unserve("add"));
+    assert!(session.unserve("add", None) && !session.unserve("add", None));
     assert!(requests.next().now_or_never().unwrap().is_none());
 }
 
@@ -150,7 +150,7 @@ fn late_event_streams_start_empty_and_dropped_ones_are_removed() {
     drop(second);
     session.tell(Event::Lost(3));
     assert_eq!(session.listeners.len(), 1);
-    session.end();
+    session.end(None);
     assert!(session.listen().next().now_or_never().unwrap().is_none());
 }
 

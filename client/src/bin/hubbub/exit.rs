@@ -1,7 +1,6 @@
 //! How `hubbub` ends: the exit codes, and the one table from the library's errors to them.
 
-use futures::{FutureExt, Stream, StreamExt};
-use hubbub_client::{persistent, Error, Event};
+use hubbub_client::{persistent, Error};
 use hubbub_shared::encoding::escape::shown;
 use hubbub_shared::persistent::number;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -58,18 +57,9 @@ impl Failure {
         Failure::new(Exit::TimeLimit, message)
     }
 
-    /// Explains why a subscription or a service has ended, from the events that are still queued.
-    pub fn stream_ended(events: &mut (impl Stream<Item = Event> + Unpin)) -> Self {
-        while let Some(Some(event)) = events.next().now_or_never() {
-            match event {
-                Event::Notice(notice) if notice.code == "access" => {
-                    return Failure::new(Exit::Refused, shown(&notice.message));
-                }
-                Event::Refused(refusal) => return refusal.into(),
-                _ => {}
-            }
-        }
-        Failure::new(Exit::NoConnection, "the connection ended")
+    /// The end of a subscription or a service, by a refusal or with the connection.
+    pub fn stream_ended(refusal: Option<Refusal>) -> Self {
+        refusal.map_or_else(|| Failure::new(Exit::NoConnection, "the connection ended"), Failure::from)
     }
 
     /// An end without a word.

@@ -87,7 +87,7 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
             request = next.fuse() => request,
         };
         let Some(request) = request else {
-            return Err(Failure::stream_ended(&mut events));
+            return Err(Failure::stream_ended(requests.refusal()));
         };
         running.push(answer(request, &args.exec, globals.json, limit));
     }

@@ -249,7 +249,7 @@ impl Listener {
             Some(Delivery::Gap(gap)) => Ok(Some(missed(&gap))),
             // The events tell why.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
-            None => Err(Failure::stream_ended(&mut self.events)),
+            None => Err(Failure::stream_ended(self.subscription.get_ref().refusal())),
         }
     }
 
