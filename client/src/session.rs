@@ -260,11 +260,14 @@ impl Session {
         }
     }
 
-    /// Ends the subscription that an `access` notice names.
+    /// Ends the subscription or the service that an `access` notice names.
     fn revoke(&mut self, notice: Notice) {
         let refusal = Refusal::new(Code::NotAllowed, notice.message);
         if let Some(channel) = &notice.channel {
             self.routes.close(channel, &refusal);
+        }
+        if let Some(service) = &notice.service {
+            self.unserve(service, Some(&refusal));
         }
     }
 
@@ -385,7 +388,7 @@ impl Session {
         if let Some(wanted) = self.wanted_name().filter(|wanted| *wanted != hello.name) {
             let message = format!("{wanted} is taken on this server; the name is {} now", hello.name);
             self.named = false;
-            self.tell(Event::Notice(Notice { code: "rename".into(), message, channel: None }));
+            self.tell(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
         }
         self.known.remember(&hello.servers);
         self.addr = addr.to_owned();

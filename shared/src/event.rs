@@ -256,6 +256,9 @@ pub struct Notice {
     /// For `access`: what the client is no longer subscribed to.
     #[serde(default)]
     pub channel: Option<String>,
+    /// For `access`: the service that the client no longer offers.
+    #[serde(default)]
+    pub service: Option<String>,
 }
 
 /// The hub is about to close the connection.

@@ -64,8 +64,7 @@ impl Server {
         for name in services.offered_by(client) {
             let may = access.may(login.as_deref(), Some(client), Right::Read, Kind::Service, &name);
             if may.is_err() && services.withdraw(client, &name).is_ok() {
-                let notice = format!("you may no longer offer {name}");
-                hub.tell(client, &Out::Notice("access", &notice), 0, batch);
+                hub.tell(client, &Out::ServiceRevoked(&name), 0, batch);
             }
         }
 

@@ -266,12 +266,14 @@ pub fn push_notice(code: &str, message: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Appends the notice that a subscription was ended.
-pub fn push_closed(channel: &str, message: &str, out: &mut Vec<u8>) {
+/// Appends the object of an `access` notice. `key` is `channel` or `service`, and `name` is the one that was revoked.
+pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) {
     push_notice("access", message, out);
     out.pop();
-    out.extend_from_slice(br#","channel":"#);
-    push_json_string(channel, out);
+    out.push(b',');
+    push_json_string(key, out);
+    out.push(b':');
+    push_json_string(name, out);
     out.push(b'}');
 }
 

@@ -112,6 +112,8 @@ pub enum Out<'a> {
     Notice(&'a str, &'a str),
     /// The notice that an admin has ended the subscription to a channel or a pattern.
     Closed(&'a str),
+    /// The notice that the client has lost the right to offer this service.
+    ServiceRevoked(&'a str),
     /// The connection is about to close: the reason, when to reconnect (ms), and addresses of other servers.
     Closing(&'a Refusal, u64, &'a [String]),
     /// A heartbeat.
@@ -267,6 +269,7 @@ fn push_text(what: &Out<'_>, out: &mut Vec<u8>) {
         Out::Job(message, delivery, attempt) => text::push_job(message, delivery, *attempt, out),
         Out::Notice(_, message) => text::push_notice(message, out),
         Out::Closed(channel) => text::push_notice(&closed(channel), out),
+        Out::ServiceRevoked(service) => text::push_notice(&service_revoked(service), out),
         Out::Closing(why, _, _) => text::push_closing(why, out),
         Out::Ping => text::push_notice("ping", out),
         Out::Ok(_, reply) => text::push_ok(reply, out),
@@ -280,6 +283,10 @@ fn closed(channel: &str) -> String {
     format!("{channel} is closed to you now; your subscription has ended")
 }
 
+fn service_revoked(service: &str) -> String {
+    format!("you may no longer offer {service}")
+}
+
 /// Whether anything was appended.
 fn push_json(what: &Out<'_>, out: &mut Vec<u8>) -> bool {
     match what {
@@ -287,7 +294,10 @@ fn push_json(what: &Out<'_>, out: &mut Vec<u8>) -> bool {
         Out::Request(id, service, from, payload) => json::push_request(id, service, from, *payload, out),
         Out::Job(message, delivery, attempt) => json::push_job(message, delivery, *attempt, out),
         Out::Notice(code, message) => json::push_notice(code, message, out),
-        Out::Closed(channel) => json::push_closed(channel, &closed(channel), out),
+        Out::Closed(channel) => json::push_revocation("channel", channel, &closed(channel), out),
+        Out::ServiceRevoked(service) => {
+            json::push_revocation("service", service, &service_revoked(service), out)
+        }
         Out::Closing(why, retry_ms, elsewhere) => json::push_closing(why, *retry_ms, elsewhere, out),
         Out::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
         Out::Ok(Some(id), reply) => json::push_ok(id, reply, out),

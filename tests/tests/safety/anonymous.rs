@@ -95,6 +95,17 @@ fn a_running_subscriber_of_the_operator_survives_the_first_account() {
 }
 
 #[test]
+fn a_provider_that_loses_its_right_exits() {
+    let hub = Hub::start();
+    let mut provider = Program::hubbub(&hub, ["serve", "copy", "--exec", "cat"]);
+    provider.says_aside("serving copy");
+
+    with_admin(&hub);
+    let provider = provider.finish();
+    assert!(provider.failed(1).contains("you may no longer offer copy"), "{provider:?}");
+}
+
+#[test]
 fn the_operator_cannot_be_banned() {
     let hub = Hub::start();
     for addr in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {

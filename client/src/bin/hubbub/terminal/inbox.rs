@@ -160,6 +160,9 @@ impl Inbox {
                     // The notice says why.
                     self.rooms.retain(|room| room.pattern.as_str() != closed);
                 }
+                if let Event::Notice(Notice { service: Some(revoked), .. }) = &event {
+                    self.unserve(revoked);
+                }
                 return Poll::Ready(Arrival::Event(event));
             }
             Poll::Ready(None) | Poll::Pending => {}
