@@ -37,6 +37,16 @@ const MAX_WAITS: usize = 100;
 /// What all servers have found, and those that did not answer.
 type Found = (Page, Vec<String>);
 
+/// How much of a page was sent.
+enum Progress {
+    /// All of it.
+    Complete,
+    /// The messages up to this id. The client's outbox must drain before the rest is read again.
+    Paused(MessageId),
+    /// The messages before a new gap in the sequence numbers. The missing one may have been committed after the read.
+    Gap,
+}
+
 /// A subscription that catches up.
 pub struct Replay {
     new: Vec<Subscription>,
@@ -135,9 +145,15 @@ impl Replay {
                 self.missing.extend(missing);
                 // While it waits, the stand-in gets all that is new.
                 let page = if self.numbered.waits > 0 { Page::default() } else { page };
-                if !self.send_page(&page, client, asker) {
-                    self.after = earlier(self.after);
-                } else if let Some(until) = page.until {
+                let until = match self.send_page(&page, client, asker) {
+                    Progress::Complete => page.until,
+                    Progress::Paused(last) => Some(last),
+                    Progress::Gap => {
+                        self.after = earlier(self.after);
+                        continue;
+                    }
+                };
+                if let Some(until) = until {
                     self.after = until;
                     let forgotten = earlier(until);
                     self.sent = self.sent.split_off(&forgotten);
@@ -162,15 +178,15 @@ impl Replay {
         !self.is_time && !self.numbered.has_looked && hub.channels.order.origin().is_some()
     }
 
-    /// Sends a page. Returns false at a new hole: that message may have been committed after its page was read.
-    fn send_page(&mut self, page: &Page, client: &Arc<Client>, asker: &mut Asker<'_>) -> bool {
+    /// Sends as much of a page as the client's outbox has room for. A page may be larger than the whole outbox.
+    fn send_page(&mut self, page: &Page, client: &Arc<Client>, asker: &mut Asker<'_>) -> Progress {
         let cursor = page.messages.iter().find(|message| message.id == Some(self.since));
         for message in &page.messages {
             if let Some((id, end)) = message.id.zip(numbered(message, &asker.server.hub)) {
                 let last = self.numbered.last.entry(message.channel.clone()).or_insert(end);
                 if end.seq > last.seq + 1 && id > self.numbered.hole {
                     self.numbered.hole = id;
-                    return false;
+                    return Progress::Gap;
                 }
                 *last = if end.seq > last.seq { end } else { *last };
             }
@@ -181,11 +197,12 @@ impl Replay {
                     && message.channel == cursor.channel
                     && message.origin == cursor.origin
             });
-            if !was_delivered {
-                self.send(message, client, asker.server, asker.batch);
+            let is_sent = !was_delivered && self.send(message, client, asker.server, asker.batch);
+            if let Some(id) = message.id.filter(|_| is_sent && client.outbox.is_filling()) {
+                return Progress::Paused(id);
             }
         }
-        true
+        Progress::Complete
     }
 
     /// Whether the client has messages that this server is still to deliver. It would get them twice.
@@ -295,9 +312,15 @@ impl Replay {
         true
     }
 
-    /// Sends a message, unless the client has it.
-    fn send(&mut self, message: &Message, client: &Arc<Client>, server: &super::Server, batch: &mut Batch) {
-        let Some(id) = message.id else { return };
+    /// Sends a message, unless the client has it. Returns whether it was sent.
+    fn send(
+        &mut self,
+        message: &Message,
+        client: &Arc<Client>,
+        server: &super::Server,
+        batch: &mut Batch,
+    ) -> bool {
+        let Some(id) = message.id else { return false };
         // The order of ids is certain for the messages of one server.
         let is_late = self.late.iter().any(|(first, last)| (*first..=*last).contains(&id.place));
         let is_certain = match numbered(message, &server.hub) {
@@ -308,13 +331,14 @@ impl Replay {
         };
         let is_old = id <= self.since && (self.is_time || is_certain);
         if is_old || !self.sent.insert(id) {
-            return;
+            return false;
         }
         let covers = |new: &&Subscription| new.pattern.matches(&message.channel);
         let by = self.new.iter().filter(covers).min_by_key(|new| new.pattern.is_wild());
         let (pattern, number) = by.map_or((None, 0), |new| (Some(&new.pattern), new.number));
         let via = pattern.filter(|pattern| pattern.is_wild()).map(Pattern::as_str);
         deliver(message, via, number, client, &server.hub, batch);
+        true
     }
 }
 

@@ -58,8 +58,7 @@ fn all_see_all_of_it_in_order() {
 
 #[test]
 fn a_stopped_subscriber_is_cut_and_the_others_see_everything() {
-    // The replay after the reconnect must fit into the queue.
-    let hub = hub::builder().args(["--max-queue", "256KiB", "--history-bytes", "64KiB"]).start();
+    let hub = hub::builder().args(["--max-queue", "256KiB"]).start();
     let mut stopped = Program::hubbub(&hub, ["--name", "stopped", "sub", "ops"]);
     stopped.says_aside("subscribed");
     let mut healthy = hub.client(Encoding::Json);

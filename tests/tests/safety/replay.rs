@@ -1,8 +1,8 @@
-//! Messages that are published while a subscription switches from replay to live delivery.
+//! Replays are complete: at the switch to live delivery, and if they are larger than the subscriber's queue.
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_tests::program::hubbub_command;
-use hubbub_tests::{Encoding, Hub, Program};
+use hubbub_tests::{Cluster, Encoding, Hub, Program};
 use serde_json::{json, Value};
 use std::sync::mpsc::{channel, TryRecvError};
 
@@ -123,4 +123,39 @@ fn ids_ascend_with_sequence_numbers_on_several_threads() {
             (0..3000).map(|_| client.event().get("id").as_str().unwrap().parse().unwrap()).collect();
         assert_eq!(ids.windows(2).find(|pair| pair[0] >= pair[1]), None);
     });
+}
+
+/// Publishes messages of 8 KB through `hubs` in turn, and expects a replay to have each of them once.
+fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
+    let mut publishers: Vec<_> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
+    for n in 0..count {
+        let command =
+            json!({"op": "publish", "channel": format!("k.{}", n % channels), "data": [n, "x".repeat(8000)]});
+        publishers[n % hubs.len()].ask_object(command).ok();
+    }
+
+    let mut subscriber = hubs[0].client(Encoding::Json);
+    subscriber.ask("subscribe k.> since=1h").ok();
+    let number = |data: &Value| data[0].as_u64().unwrap() as usize;
+    let mut replayed: Vec<_> =
+        subscriber.events_so_far().iter().map(|event| number(event.get("data"))).collect();
+    replayed.sort_unstable();
+    assert_eq!(replayed, Vec::from_iter(0..count));
+}
+
+#[test]
+fn a_replay_from_memory_may_be_larger_than_the_queue() {
+    assert_replays_all(&[Hub::with(["--max-queue", "128KiB"])], 10, 200);
+}
+
+#[test]
+fn a_replay_from_disk_may_be_larger_than_the_queue() {
+    assert_replays_all(&[Hub::with(["--max-queue", "128KiB", "--keep", "k.>=1d"])], 1, 200);
+}
+
+#[test]
+fn a_replay_from_several_servers_may_be_larger_than_the_queue() {
+    let cluster = Cluster::with(3, |_, hub| hub.args(["--max-queue", "512KiB"]));
+    cluster.wait_joined();
+    assert_replays_all(cluster.hubs(), 10, 200);
 }
