@@ -6,6 +6,7 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{channel, Receiver, RecvTimeoutError};
+use std::time::Instant;
 
 /// A running program.
 pub struct Program {
@@ -87,8 +88,9 @@ impl Program {
 
     /// Waits for a line on standard error that contains this text.
     pub fn says_aside(&mut self, part: &str) -> String {
+        let deadline = Instant::now() + wait::PATIENCE;
         loop {
-            match self.complaints.recv_timeout(wait::PATIENCE) {
+            match self.complaints.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(line) => {
                     self.heard.push_str(&line);
                     if line.contains(part) {
@@ -114,9 +116,9 @@ impl Program {
 
     fn end(&mut self, stdout: &mut String) -> ExitStatus {
         // It has no children, so its output ends with it.
-        let deadline = std::time::Instant::now() + wait::PATIENCE * 3;
+        let deadline = Instant::now() + wait::PATIENCE * 3;
         loop {
-            let left = deadline.saturating_duration_since(std::time::Instant::now());
+            let left = deadline.saturating_duration_since(Instant::now());
             match self.lines.recv_timeout(left) {
                 Ok(line) => stdout.push_str(&line),
                 Err(RecvTimeoutError::Disconnected) => break,
