@@ -136,7 +136,11 @@ struct Decided {
 
 impl Job for Decided {
     fn writes_acl(&self) -> bool {
-        let is_revocation = |key: &str, record: &Record| key.starts_with("token/") && record.entry.is_none();
+        let is_revocation = |key: &str, record: &Record| match &record.entry {
+            Some(Entry::Token(token)) => token.logged_out,
+            Some(_) => false,
+            None => key.starts_with("token/"),
+        };
         self.records.iter().any(|(key, record)| crate::store::is_acl_key(key) || is_revocation(key, record))
     }
 

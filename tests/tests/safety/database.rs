@@ -1,6 +1,6 @@
 //! A server never starts without its access records, and its data files are private.
 
-use crate::fixture::{token, try_login, with_admin};
+use crate::fixture::{login, token, try_login, with_admin, PASSWORD};
 use hubbub_tests::disk::Store;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub};
@@ -94,6 +94,26 @@ fn a_lost_write_ahead_log_undoes_no_account_and_no_revocation() {
     let hub = disk.hub().start();
     assert_closed(&hub, &kept);
     assert!(try_login(&hub, &revoked).is_none());
+}
+
+#[test]
+fn a_lost_write_ahead_log_undoes_no_logout() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    let mut operator = with_admin(&hub);
+    operator.ask(&format!("account change ann {PASSWORD}")).ok();
+    let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
+    // This checkpoints the token.
+    operator.ask("allow everyone public read").ok();
+    let mut client = login(&hub, &session);
+    client.say(&format!("token delete {session}"));
+    client.closed_with("not-allowed");
+    // Commits are ordered, and that of a new token is not checkpointed.
+    token(&mut operator, "ann");
+    hub.kill();
+    fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
+
+    assert!(try_login(&disk.hub().start(), &session).is_none());
 }
 
 #[test]
