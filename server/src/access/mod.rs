@@ -245,18 +245,16 @@ impl Access {
     pub fn may_see(&self, login: Option<&Login>, kind: Kind, name: &str) -> bool {
         // Everybody sees themselves.
         let is_own = || login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(name));
-        if self.is_plain() || is_hubs_own(name) {
-            return self.may(login, None, Right::Read, kind, name).is_ok();
-        }
-        // Not `may`: explaining a refusal is too slow to do for every hidden row.
-        let is_allowed = |subject| self.decide(&self.known.read(), login, Right::Read, &subject).is_ok();
-        kind == Kind::Person && is_own() || Subject::new(kind, name).is_ok_and(is_allowed)
+        self.allows(login, Right::Read, kind, name) || kind == Kind::Person && is_own()
     }
 
-    /// Whether a caller may publish to an ordinary channel or pattern. Cheaper than [`Access::may`], which explains a refusal.
-    pub fn may_write_channel(&self, login: Option<&Login>, name: &str) -> bool {
-        let is_allowed = |subject| self.decide(&self.known.read(), login, Right::Write, &subject).is_ok();
-        self.is_plain() || Subject::new(Kind::Channel, name).is_ok_and(is_allowed)
+    /// Like [`Access::may`] for a caller without a connection, but skips the slow explanation of a refusal.
+    pub fn allows(&self, login: Option<&Login>, right: Right, kind: Kind, name: &str) -> bool {
+        if self.is_plain() || is_hubs_own(name) {
+            return self.may(login, None, right, kind, name).is_ok();
+        }
+        Subject::new(kind, name)
+            .is_ok_and(|subject| self.decide(&self.known.read(), login, right, &subject).is_ok())
     }
 
     /// The rule by which a caller may do something, or the one by which it may not.

@@ -8,7 +8,7 @@ use crate::cluster::server_manager::as_servers;
 use crate::services::{Answers, Asked};
 use hubbub_hub::check_size;
 use hubbub_hub::{seconds, Batch, Client, Stamp};
-use hubbub_shared::access::Kind as About;
+use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::encoding::{Direct, Out, Payload};
 use hubbub_shared::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN};
 use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
@@ -49,7 +49,8 @@ impl Server {
         for subscription in client.subscriptions() {
             // A notice is a message to the channel's subscribers, which a reader may not send.
             let may_notify = |name: &str| {
-                !is_hubs_own(name) && self.access.may_write_channel(client.login().as_deref(), name)
+                !is_hubs_own(name)
+                    && self.access.allows(client.login().as_deref(), Right::Write, About::Channel, name)
             };
             let channel = subscription.pattern.to_channel().filter(|name| may_notify(name.as_str()));
             batch.worked(LOOK);

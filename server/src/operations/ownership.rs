@@ -213,6 +213,6 @@ impl Server {
 
     fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
         let login = self.access.login(principal.clone());
-        self.access.may(Some(&login), None, Right::Write, Kind::Channel, pattern.as_str()).is_ok()
+        self.access.allows(Some(&login), Right::Write, Kind::Channel, pattern.as_str())
     }
 }
