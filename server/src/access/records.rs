@@ -127,6 +127,16 @@ impl Token {
     }
 }
 
+/// The tokens of one account.
+pub struct TokenUsage {
+    /// The number of tokens that are neither expired nor logged out.
+    pub usable: usize,
+    /// The memory of all its tokens, in bytes.
+    pub bytes: usize,
+    /// The ids of the expired and logged-out tokens on which no other token depends, oldest first.
+    pub prunable: Vec<String>,
+}
+
 /// One thing that was decided.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Entry {
@@ -281,19 +291,19 @@ impl Records {
         })
     }
 
-    /// Returns how many usable tokens an account has, and the ids of those that are expired or logged out, oldest first.
-    /// A token on which another one depends is in neither.
-    pub fn tokens_of(&self, account: &str, now_ms: i64) -> (usize, Vec<String>) {
-        let (usable, mut inactive): (Vec<_>, Vec<_>) = self
-            .tokens()
-            .filter(|(_, token)| token.account.eq_ignore_ascii_case(account))
+    /// Summarizes the tokens of an account, for its quotas.
+    pub fn tokens_of(&self, account: &str, now_ms: i64) -> TokenUsage {
+        let own = self.tokens().filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
+        let (usable, mut inactive): (Vec<_>, Vec<_>) = own
             .partition(|(_, token)| !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms));
+        let bytes = usable.iter().chain(&inactive).map(|(_, token)| token.bytes()).sum();
 
         let issuers: HashSet<_> =
             self.tokens().filter_map(|(_, token)| token.issued_by.as_ref()?.token()).collect();
         inactive.retain(|(id, _)| !issuers.contains(id));
         inactive.sort_by_cached_key(|(id, _)| self.at_ms(&token(id)));
-        (usable.len(), inactive.into_iter().map(|(id, _)| id.to_owned()).collect())
+        let prunable = inactive.into_iter().map(|(id, _)| id.to_owned()).collect();
+        TokenUsage { usable: usable.len(), bytes, prunable }
     }
 
     /// Some records after a key, also of what was deleted.

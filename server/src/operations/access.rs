@@ -3,7 +3,7 @@
 
 use super::context::{done, in_parts, moment, short_text, Asker, Call, Caller, Outcome, Result, Server};
 use super::slow::{PendingCommand, Slow};
-use crate::access::records::{self, Account, Entry, Record, Role, Token, EVERYONE};
+use crate::access::records::{self, Account, Entry, Record, Role, Token, TokenUsage, EVERYONE};
 use crate::access::rules::sort;
 use crate::access::{hash_password, is_localhost, new_token};
 use crate::logging::audit;
@@ -414,7 +414,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     let Account { name: account, serial, .. } = existing(call.server, name)?;
     let issuer = call.caller.principal().clone();
 
-    let (usable, inactive) = access.records().tokens_of(&account, now_ms);
+    let TokenUsage { usable, bytes, prunable } = access.records().tokens_of(&account, now_ms);
     if usable >= MAX_TOKENS {
         let message = format!("{account} has {MAX_TOKENS} tokens already; delete those that nobody uses");
         return Err(Refusal::new(Code::TooMany, message));
@@ -439,23 +439,24 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         issued_by: Some(issuer),
         logged_out: false,
     };
-    let own = |(_, other): &(&str, &Token)| other.account.eq_ignore_ascii_case(&account);
-    let held: usize = access.records().tokens().filter(own).map(|(_, other)| other.bytes()).sum();
-    if !memory::may_hold(held + token.bytes()) {
+    if !memory::may_hold(bytes + token.bytes()) {
         return Err(memory::refusal());
     }
-    let caller = &call.caller;
-    if !access.is_admin(caller.login.as_deref())
-        && !call.server.token_quota.consume(&caller.principal().namespace(), 1, call.batch.now.instant)
-    {
+    let (quota, namespace) = (&call.server.token_quota, call.caller.principal().namespace());
+    let is_limited = !access.is_admin(call.caller.login.as_deref());
+    if is_limited && !quota.consume(&namespace, 1, call.batch.now.instant) {
         let message = format!("an account may create {MAX_TOKENS_PER_DAY} tokens a day; reuse one");
         return Err(Refusal::new(Code::TooMany, message));
     }
 
-    let excess = inactive.len().saturating_sub(MAX_INACTIVE_TOKENS);
-    let mut changes: Vec<_> = inactive[..excess].iter().flat_map(|id| token_deletion(id)).collect();
+    let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
+    let mut changes: Vec<_> = prunable[..excess].iter().flat_map(|id| token_deletion(id)).collect();
     changes.push((records::token(&id), Some(Entry::Token(token))));
-    decide(call.asker(), changes, Reply::Token(TokenReply { token: secret, id, account }))
+    let outcome = decide(call.asker(), changes, Reply::Token(TokenReply { token: secret, id, account }));
+    if is_limited && outcome.is_err() {
+        quota.refund(&namespace, 1);
+    }
+    outcome
 }
 
 fn delete_token(call: Call<'_>, id: &str) -> Result<Outcome> {
