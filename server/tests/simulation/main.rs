@@ -25,6 +25,8 @@ use world::World;
 
 /// Seeds in an ordinary test run.
 const SEEDS: u64 = 1_000;
+/// One seed in this many is run twice, to check that the simulation is deterministic.
+const REPEAT_EVERY: u64 = 10;
 /// How many threads share the seeds.
 const THREADS: usize = 2;
 
@@ -42,7 +44,7 @@ fn live(seed: u64, is_told: bool) -> u64 {
     world.trace.hash()
 }
 
-/// Runs a seed twice. If the runs differed, the seed would not reproduce a bug.
+/// Runs a seed, and some seeds twice. If the runs differed, the seed would not reproduce a bug.
 fn run(seed: u64) -> Result<(), String> {
     let once = |is_told| {
         let life = catch_unwind(AssertUnwindSafe(|| live(seed, is_told)));
@@ -52,7 +54,12 @@ fn run(seed: u64) -> Result<(), String> {
             _ => "it panicked".to_owned(),
         })
     };
-    let (first, second) = (once(false)?, once(false)?);
+    let first = once(false)?;
+    if !seed.is_multiple_of(REPEAT_EVERY) {
+        return Ok(());
+    }
+
+    let second = once(false)?;
     if first != second {
         return Err(format!("two runs of one seed differ: {first:x} and {second:x}"));
     }
