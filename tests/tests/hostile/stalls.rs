@@ -1,12 +1,12 @@
 //! The largest operations yield to other clients. This catches unbounded work; the `latency` benchmark enforces the real limits.
 
-use hubbub_tests::workloads::{Clock, Protocol};
+use hubbub_tests::workloads::{Clock, Protocol, Workload};
 
 /// The margin over the limits of a release build.
 const DEBUG_FACTOR: u32 = 30;
 
-fn assert_no_stall(protocol: Protocol) {
-    for workload in protocol.workloads() {
+fn assert_no_stall(workloads: &[Workload]) {
+    for workload in workloads {
         println!("{}", workload.name);
         let stalls = workload.measure(Clock::HubCpu);
         let limit = workload.limit * DEBUG_FACTOR;
@@ -14,22 +14,33 @@ fn assert_no_stall(protocol: Protocol) {
     }
 }
 
+/// Splits the native workloads, which take longest, so that two tests run them in parallel.
+fn native_halves() -> (&'static [Workload], &'static [Workload]) {
+    let all = Protocol::Native.workloads();
+    all.split_at(all.len() / 2)
+}
+
 #[test]
-fn largest_native_operations_yield() {
-    assert_no_stall(Protocol::Native);
+fn largest_native_operations_yield_first_half() {
+    assert_no_stall(native_halves().0);
+}
+
+#[test]
+fn largest_native_operations_yield_second_half() {
+    assert_no_stall(native_halves().1);
 }
 
 #[test]
 fn largest_http_operations_yield() {
-    assert_no_stall(Protocol::Http);
+    assert_no_stall(Protocol::Http.workloads());
 }
 
 #[test]
 fn largest_mqtt_operations_yield() {
-    assert_no_stall(Protocol::Mqtt);
+    assert_no_stall(Protocol::Mqtt.workloads());
 }
 
 #[test]
 fn largest_nats_operations_yield() {
-    assert_no_stall(Protocol::Nats);
+    assert_no_stall(Protocol::Nats.workloads());
 }
