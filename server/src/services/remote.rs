@@ -159,13 +159,19 @@ impl Page {
     }
 
     /// Keeps the first messages within these limits, at least one. The page covers no more than these then.
+    ///
+    /// Messages of several servers with the same `place` stay together, because the next page is read after a place.
     pub fn cut(&mut self, limit: usize, max_bytes: usize) {
         let mut bytes = 0;
         let fits = self.messages.iter().take(limit).take_while(|message| {
             bytes += message_bytes(message);
             bytes <= max_bytes
         });
-        let count = fits.count().max(1);
+        let mut count = fits.count().max(1);
+        let place = |index: usize| self.messages.get(index)?.id.map(|id| id.place);
+        while place(count).is_some() && place(count) == place(count - 1) {
+            count += 1;
+        }
         if count < self.messages.len() {
             self.messages.truncate(count);
             self.until = self.messages.last().and_then(|last| last.id);
@@ -389,5 +395,26 @@ impl Services {
         if let Some((pending, result)) = ended {
             reply(pending, result.as_ref().copied(), hub, batch);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_not_cut_between_messages_with_the_same_place() {
+        let message = |(place, server)| {
+            let json = r#"{"channel":"a","from":"ann","seq":1,"origin":"o","at":"now","data":1}"#;
+            Message {
+                id: Some(MessageId { place, server }),
+                ..serde_json::from_str(json).expect("a message")
+            }
+        };
+        let messages = [(1, 1), (2, 1), (2, 2), (3, 1)].map(message).into();
+        let mut page = Page { messages, ..Page::default() };
+
+        page.cut(2, usize::MAX);
+        assert_eq!((page.messages.len(), page.until), (3, Some(MessageId { place: 2, server: 2 })));
     }
 }
