@@ -15,7 +15,7 @@ use crate::cluster::lists::{self, Listing};
 use crate::cluster::questions::Question;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo};
 use hubbub_hub::order::End;
-use hubbub_hub::{is_servers_own, Batch, Client, Hub, Subscription};
+use hubbub_hub::{is_servers_own, memory, Batch, Client, Hub, Subscription};
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::event::{Event, Incoming, Message};
 use hubbub_shared::message_id::MessageId;
@@ -41,8 +41,8 @@ type Found = (Page, Vec<String>);
 enum Progress {
     /// All of it.
     Complete,
-    /// The messages up to this id. The client's outbox must drain before the rest is read again.
-    Paused(MessageId),
+    /// This many messages. The client's outbox must drain before the rest is sent.
+    Paused(usize),
     /// The messages before a new gap in the sequence numbers. The missing one may have been committed after the read.
     Gap,
 }
@@ -144,16 +144,23 @@ impl Replay {
                 }
                 self.missing.extend(missing);
                 // While it waits, the stand-in gets all that is new.
-                let page = if self.numbered.waits > 0 { Page::default() } else { page };
-                let until = match self.send_page(&page, client, asker) {
-                    Progress::Complete => page.until,
-                    Progress::Paused(last) => Some(last),
+                let mut page = if self.numbered.waits > 0 { Page::default() } else { page };
+                match self.send_page(&page, client, asker) {
+                    Progress::Complete => {}
+                    Progress::Paused(count) => {
+                        // The rest is kept as far as memory allows: the history may have dropped it by the next read.
+                        page.messages.drain(..count);
+                        page.cut(usize::MAX, memory::share() / 2);
+                        page.messages.shrink_to_fit();
+                        *self.found.lock() = Some((page, Vec::new()));
+                        return None;
+                    }
                     Progress::Gap => {
                         self.after = earlier(self.after);
                         continue;
                     }
-                };
-                if let Some(until) = until {
+                }
+                if let Some(until) = page.until {
                     self.after = until;
                     let forgotten = earlier(until);
                     self.sent = self.sent.split_off(&forgotten);
@@ -181,7 +188,7 @@ impl Replay {
     /// Sends as much of a page as the client's outbox has room for. A page may be larger than the whole outbox.
     fn send_page(&mut self, page: &Page, client: &Arc<Client>, asker: &mut Asker<'_>) -> Progress {
         let cursor = page.messages.iter().find(|message| message.id == Some(self.since));
-        for message in &page.messages {
+        for (index, message) in page.messages.iter().enumerate() {
             if let Some((id, end)) = message.id.zip(numbered(message, &asker.server.hub)) {
                 let last = self.numbered.last.entry(message.channel.clone()).or_insert(end);
                 if end.seq > last.seq + 1 && id > self.numbered.hole {
@@ -198,8 +205,8 @@ impl Replay {
                     && message.origin == cursor.origin
             });
             let is_sent = !was_delivered && self.send(message, client, asker.server, asker.batch);
-            if let Some(id) = message.id.filter(|_| is_sent && client.outbox.is_filling()) {
-                return Progress::Paused(id);
+            if is_sent && client.outbox.is_filling() {
+                return Progress::Paused(index + 1);
             }
         }
         Progress::Complete

@@ -1,8 +1,9 @@
 //! Replays are complete: at the switch to live delivery, and if they are larger than the subscriber's queue.
 
 use hubbub_shared::message_id::MessageId;
+use hubbub_tests::disk::Disk;
 use hubbub_tests::program::hubbub_command;
-use hubbub_tests::{Cluster, Encoding, Hub, Program};
+use hubbub_tests::{Client, Cluster, Encoding, Hub, Program};
 use serde_json::{json, Value};
 use std::sync::mpsc::{channel, TryRecvError};
 
@@ -129,18 +130,28 @@ fn ids_ascend_with_sequence_numbers_on_several_threads() {
 fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
     let mut publishers: Vec<_> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for n in 0..count {
-        let command =
-            json!({"op": "publish", "channel": format!("k.{}", n % channels), "data": [n, "x".repeat(8000)]});
-        publishers[n % hubs.len()].ask_object(command).ok();
+        publish(&mut publishers[n % hubs.len()], &format!("k.{}", n % channels), n, 8000);
     }
 
     let mut subscriber = hubs[0].client(Encoding::Json);
     subscriber.ask("subscribe k.> since=1h").ok();
-    let number = |data: &Value| data[0].as_u64().unwrap() as usize;
-    let mut replayed: Vec<_> =
-        subscriber.events_so_far().iter().map(|event| number(event.get("data"))).collect();
-    replayed.sort_unstable();
+    let mut replayed = numbers(&mut subscriber);
+    if hubs.len() > 1 {
+        // Servers share no order within a millisecond.
+        replayed.sort_unstable();
+    }
     assert_eq!(replayed, Vec::from_iter(0..count));
+}
+
+fn publish(publisher: &mut Client, channel: &str, number: usize, bytes: usize) {
+    publisher
+        .ask_object(json!({"op": "publish", "channel": channel, "data": [number, "x".repeat(bytes)]}))
+        .ok();
+}
+
+/// Returns the numbers of the messages from [`publish`] that have arrived.
+fn numbers(subscriber: &mut Client) -> Vec<usize> {
+    subscriber.events_so_far().iter().map(|event| event.get("data")[0].as_u64().unwrap() as usize).collect()
 }
 
 #[test]
@@ -148,9 +159,10 @@ fn a_replay_from_memory_may_be_larger_than_the_queue() {
     assert_replays_all(&[Hub::with(["--max-queue", "128KiB"])], 10, 200);
 }
 
-#[test]
-fn a_replay_from_disk_may_be_larger_than_the_queue() {
-    assert_replays_all(&[Hub::with(["--max-queue", "128KiB", "--keep", "k.>=1d"])], 1, 200);
+hubbub_tests::on_every_store!(a_replay_from_disk_may_be_larger_than_the_queue);
+
+fn a_replay_from_disk_may_be_larger_than_the_queue(disk: &Disk) {
+    assert_replays_all(&[disk.hub().args(["--max-queue", "128KiB", "--keep", "k.>=1d"]).start()], 1, 200);
 }
 
 #[test]
