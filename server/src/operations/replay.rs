@@ -58,6 +58,8 @@ pub struct Replay {
     after: MessageId,
     /// Later ones that were sent too.
     sent: BTreeSet<MessageId>,
+    /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
+    floor: MessageId,
     /// This server's part of the next page, while it is made.
     here: Option<Listing<Page>>,
     found: Arc<Mutex<Option<Found>>>,
@@ -94,6 +96,7 @@ impl Replay {
             is_time,
             after: since,
             sent: BTreeSet::new(),
+            floor: MessageId::default(),
             here: None,
             found: Arc::default(),
             is_asked: false,
@@ -156,14 +159,13 @@ impl Replay {
                         return None;
                     }
                     Progress::Gap => {
-                        self.after = earlier(self.after);
+                        self.after = earlier(self.after).max(self.floor);
                         continue;
                     }
                 }
                 if let Some(until) = page.until {
                     self.after = until;
-                    let forgotten = earlier(until);
-                    self.sent = self.sent.split_off(&forgotten);
+                    self.prune_sent();
                 } else if self.stand_in.is_none() {
                     if let Err(refusal) = self.hold(client, asker) {
                         return Some(Err(refusal));
@@ -177,6 +179,14 @@ impl Replay {
                 return None;
             }
             self.ask(client, asker)?;
+        }
+    }
+
+    /// Drops the ids that no later page or rewind can repeat, unless the stand-in may still hold them.
+    fn prune_sent(&mut self) {
+        if self.stand_in.as_ref().is_none_or(|stand_in| stand_in.outbox.is_overflowed()) {
+            self.floor = self.floor.max(earlier(self.after));
+            self.sent = self.sent.split_off(&self.floor);
         }
     }
 
@@ -287,7 +297,7 @@ impl Replay {
         asker.server.cluster.peers.tell_changes(&asker.server.hub, asker.batch);
         self.stand_in = Some(stand_in);
         if self.after > self.since {
-            self.after = earlier(self.after).max(self.since);
+            self.after = earlier(self.after).max(self.since).max(self.floor);
         }
         Ok(())
     }
