@@ -316,10 +316,11 @@ impl Outbox {
         (left / 2).min(queue.max / 4).min(memory::share() / 2)
     }
 
-    /// Whether a command that sends much should wait.
+    /// Whether a command that sends much should wait: the queue has a quarter of its limit, or half of its share of memory.
     pub fn is_filling(&self) -> bool {
         let queue = self.queue.lock();
-        queue.open && queue.length + queue.in_flight > queue.max / 4
+        let share = if queue.is_modest { memory::share() } else { usize::MAX };
+        queue.open && queue.length + queue.in_flight > (queue.max / 4).min(share / 2)
     }
 
     /// Bytes queued and not yet known to be written.

@@ -3,7 +3,7 @@
 use hubbub_shared::message_id::MessageId;
 use hubbub_tests::disk::Disk;
 use hubbub_tests::program::hubbub_command;
-use hubbub_tests::{Client, Cluster, Encoding, Hub, Program};
+use hubbub_tests::{wait, Client, Cluster, Encoding, Hub, Program};
 use serde_json::{json, Value};
 use std::sync::mpsc::{channel, TryRecvError};
 
@@ -170,4 +170,27 @@ fn a_replay_from_several_servers_may_be_larger_than_the_queue() {
     let cluster = Cluster::with(3, |_, hub| hub.args(["--max-queue", "512KiB"]));
     cluster.wait_joined();
     assert_replays_all(cluster.hubs(), 10, 200);
+}
+
+#[test]
+fn a_replay_waits_for_its_reader_when_memory_is_short() {
+    const COUNT: usize = 300;
+    let hub = Hub::with(["--max-memory", "48MiB", "--keep", "k.>=1d"]);
+    let mut publisher = hub.client(Encoding::Json);
+    for n in 0..COUNT {
+        publish(&mut publisher, "k.a", n, 50_000);
+    }
+
+    // The subscriber reads nothing until the socket's buffers are full, and the replay makes no progress.
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.say("subscribe k.> since=1h");
+    let mut sent = Vec::new();
+    wait::until("the replay to pause", || {
+        sent.push(hub.stat("messages_out"));
+        let recent = sent.last_chunk::<10>()?;
+        (recent[0] > 0 && recent[0] == recent[9]).then_some(())
+    });
+
+    subscriber.reply("subscribe").ok();
+    assert_eq!(numbers(&mut subscriber), Vec::from_iter(0..COUNT));
 }
