@@ -173,6 +173,11 @@ impl<T: Item + Unpin> Stream for Receiver<T> {
 }
 
 impl<T> Receiver<T> {
+    /// Returns whether the sender has ended the queue. Items may be left.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.queue.state.lock().ended
+    }
+
     /// Returns the refusal that ended the queue.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.queue.state.lock().refusal.clone()

@@ -80,7 +80,10 @@ impl Stream for Requests {
 
 impl Drop for Requests {
     fn drop(&mut self) {
-        self.client.end_service(&self.service);
+        // After the hub has ended this service, its name may belong to a newer one.
+        if !self.receiver.is_ended() {
+            self.client.end_service(&self.service);
+        }
         for request in self.receiver.drain() {
             drop(IncomingRequest::new(request, &self.client));
         }

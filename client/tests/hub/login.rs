@@ -78,3 +78,22 @@ fn what_is_closed_ends_and_the_rest_goes_on() {
         assert_eq!(told(&mut both, 1).await, ["team.a: 3"]);
     });
 }
+
+#[test]
+fn dropping_a_revoked_service_leaves_its_successor_alone() {
+    run(async {
+        let (hub, token) = closed_hub();
+        let set_right = |access| hub.decide(&records::rule("ann", "service:copy"), Some(Entry::Rule(access)));
+        set_right(Access::ReadWrite);
+        let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
+        let mut revoked = client.serve("copy", "").await.unwrap();
+        set_right(Access::None);
+        assert!(revoked.next().await.is_none());
+        assert_eq!(revoked.refusal().unwrap().code, Code::NotAllowed);
+
+        set_right(Access::ReadWrite);
+        let _successor = client.serve("copy", "").await.unwrap();
+        drop(revoked);
+        assert!(matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))), "it is still offered");
+    });
+}
