@@ -59,6 +59,8 @@ pub(crate) struct Connection {
 #[derive(Debug, Default)]
 pub(crate) struct End {
     pub(crate) why: String,
+    /// The hub's reason, if it closed the connection because the client is not allowed any more.
+    pub(crate) revocation: Option<Refusal>,
     pub(crate) retry_ms: u64,
     pub(crate) elsewhere: Vec<String>,
 }
@@ -307,11 +309,13 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
         return Some("the hub requires a login now".to_owned().into());
     }
     let closing = effects.closing?;
-    let Closing { why: Refusal { code, message, .. }, retry_ms, mut elsewhere, .. } = closing;
+    let Closing { why: refusal, retry_ms, mut elsewhere, .. } = closing;
     if shared.options.is_encrypted() {
         addresses::encrypted(&mut elsewhere);
     }
-    Some(End { why: format!("{code}: {message}"), retry_ms, elsewhere })
+    let why = format!("{}: {}", refusal.code, refusal.message);
+    let revocation = Some(refusal).filter(|refusal| refusal.code == Code::NotAllowed);
+    Some(End { why, revocation, retry_ms, elsewhere })
 }
 
 /// Whether a hub that was open has revoked a right, which reconnecting with the fallback token restores.

@@ -91,20 +91,26 @@ pub(crate) async fn keep(shared: Arc<Shared>, mut connection: Connection) {
         };
         let next = if leaving || !shared.options.reconnect || shared.out.is_closed() {
             shared.out.close(&end.why);
-            None
+            Err(end.revocation)
         } else {
             reconnect(&shared, &addr, end, &mut rounds).await
         };
-        let Some(next) = next else { break };
-        attach(&shared, &next, false);
-        connection = next;
+        match next {
+            Ok(next) => connection = next,
+            Err(refusal) => return shared.session.lock().end(refusal.as_ref()),
+        }
+        attach(&shared, &connection, false);
     }
-    shared.session.lock().end(None);
 }
 
-/// Tries until there is a connection; `None` if the client is closed first, or may not log in any more. With `rounds`, the delays keep growing
-/// if connections do not last.
-async fn reconnect(shared: &Shared, lost: &str, end: End, rounds: &mut u32) -> Option<Connection> {
+/// Tries until there is a connection. Fails if the client is closed first, or with the refusal of its login. With `rounds`, the
+/// delays keep growing if connections do not last.
+async fn reconnect(
+    shared: &Shared,
+    lost: &str,
+    end: End,
+    rounds: &mut u32,
+) -> Result<Connection, Option<Refusal>> {
     let options = &shared.options;
     let (mut name, login, addresses) = {
         let session = shared.session.lock();
@@ -142,17 +148,15 @@ async fn reconnect(shared: &Shared, lost: &str, end: End, rounds: &mut u32) -> O
     let closed = shared.out.closed().fuse();
     pin_mut!(trying, closed);
     select_biased! {
-        connection = trying => connection.map_err(|refusal| give_up(shared, refusal)).ok(),
-        () = closed => None,
+        connection = trying => connection.inspect_err(|refusal| give_up(shared, refusal)).map_err(Some),
+        () = closed => Err(None),
     }
 }
 
 /// The hub lets this client in no more: trying again would change nothing.
-fn give_up(shared: &Shared, refusal: Refusal) {
+fn give_up(shared: &Shared, refusal: &Refusal) {
     shared.out.close(&refusal.to_string());
-    let mut session = shared.session.lock();
-    session.tell(Event::Refused(refusal.clone()));
-    session.end(Some(&refusal));
+    shared.session.lock().tell(Event::Refused(refusal.clone()));
 }
 
 /// Servers share their accounts, so if none takes the client and one refuses its login, that counts.

@@ -97,3 +97,20 @@ fn dropping_a_revoked_service_leaves_its_successor_alone() {
         assert!(matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))), "it is still offered");
     });
 }
+
+#[test]
+fn a_subscription_reports_that_its_login_was_revoked() {
+    for reconnect in [false, true] {
+        run(async {
+            let (hub, token) = closed_hub();
+            let id = hubbub_server::access::name_token(&token).0;
+            let client = Options::new(hub.addr()).token(token).reconnect(reconnect).connect().await.unwrap();
+            let mut team = client.subscribe(["team.x"]).await.unwrap();
+            assert!(team.refusal().is_none());
+
+            hub.decide(&records::token(&id), None);
+            while team.next().await.is_some() {}
+            assert_eq!(team.refusal().unwrap().code, Code::NotAllowed);
+        });
+    }
+}
