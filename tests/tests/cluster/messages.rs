@@ -221,9 +221,9 @@ fn what_is_published_anywhere_after_the_answer_to_subscribe_is_received() {
     let cluster = Cluster::joined(3);
     let mut publishers = [cluster.client(1, Encoding::Json), cluster.client(2, Encoding::Json)];
     let mut subscribers = [cluster.client(0, Encoding::Json), cluster.client(0, Encoding::Text)];
-    let (mut rounds, mut checked) = (0.., 0);
+    let (mut rounds, mut checked) = (0..10 * ROUNDS, 0);
     while checked < ROUNDS {
-        let n = rounds.next().unwrap();
+        let n = rounds.next().expect("enough subscriptions are confirmed in time");
         let subscriber = &mut subscribers[n % 2];
         let (channel, pattern) =
             (format!("r{n}.x"), if n % 3 == 0 { format!("r{n}.*") } else { format!("r{n}.x") });
