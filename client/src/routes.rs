@@ -174,19 +174,25 @@ impl Routes {
         sub.patterns.into_iter().filter(|p| self.holder(p).is_none()).collect()
     }
 
-    /// The hub has ended the subscription to a pattern. What was subscribed to nothing else ends here, too.
-    pub(crate) fn close(&mut self, pattern: &str, refusal: &Refusal) {
+    /// Handles the revocation of a pattern. Returns the other patterns that no subscription has any more.
+    ///
+    /// A subscription ends with its last pattern. A lossless one ends at once: its reader has a single cursor, which the other
+    /// patterns would move past the messages of this one.
+    pub(crate) fn close(&mut self, pattern: &str, refusal: &Refusal) -> Vec<Pattern> {
+        let mut unused = Vec::new();
         let with_it = self.subscriptions.iter().filter(|(_, sub)| sub.has(pattern));
         for id in with_it.map(|(id, _)| *id).collect::<Vec<_>>() {
-            match self.subscriptions.get_mut(&id) {
-                Some(sub) if sub.patterns.len() > 1 => sub.patterns.retain(|own| own.as_str() != pattern),
-                _ => drop(self.remove(id, Some(refusal))),
+            let Some(sub) = self.subscriptions.get_mut(&id) else { continue };
+            sub.patterns.retain(|own| own.as_str() != pattern);
+            if sub.patterns.is_empty() || sub.is_lossless {
+                unused.extend(self.remove(id, Some(refusal)));
             }
         }
         if let Ok(pattern) = Pattern::parse(pattern) {
             // The next message of each channel finds its subscriptions again.
             self.channels.retain(|name, _| !pattern.matches(name));
         }
+        unused
     }
 
     /// The group with which this client is already subscribed to a pattern. The hub keeps one subscription per

@@ -245,7 +245,7 @@ impl Session {
             Incoming::Event(event::Event::Notice(notice)) => {
                 self.tell(Event::Notice(notice.clone()));
                 if notice.code == "access" {
-                    self.revoke(notice);
+                    self.revoke(notice, &mut effects.lines);
                 }
             }
             Incoming::Event(event::Event::Closing(closing)) => {
@@ -261,10 +261,13 @@ impl Session {
     }
 
     /// Ends the subscription or the service that an `access` notice names.
-    fn revoke(&mut self, notice: Notice) {
+    fn revoke(&mut self, notice: Notice, lines: &mut Vec<u8>) {
         let refusal = Refusal::new(Code::NotAllowed, notice.message);
         if let Some(channel) = &notice.channel {
-            self.routes.close(channel, &refusal);
+            let unused = self.routes.close(channel, &refusal);
+            if !unused.is_empty() {
+                lines.extend(line::unsubscribe(&unused, self.next_id()));
+            }
         }
         if let Some(service) = &notice.service {
             self.unserve(service, Some(&refusal));

@@ -1,5 +1,6 @@
 //! Replays are complete: at the switch to live delivery, and if they are larger than the subscriber's queue.
 
+use crate::fixture::{account, with_admin};
 use hubbub_shared::message_id::MessageId;
 use hubbub_tests::disk::Disk;
 use hubbub_tests::program::hubbub_command;
@@ -193,4 +194,31 @@ fn a_replay_waits_for_its_reader_when_memory_is_short() {
 
     subscriber.reply("subscribe").ok();
     assert_eq!(numbers(&mut subscriber), Vec::from_iter(0..COUNT));
+}
+
+#[test]
+fn a_cursor_does_not_move_past_a_channel_that_is_denied_for_a_while() {
+    let hub = Hub::with(["--keep", "k.>=1d"]);
+    let mut operator = with_admin(&hub);
+    let token = account(&mut operator, "bob", "read=k.>");
+    let state = tempfile::tempdir().unwrap();
+    let subscribe = || {
+        let mut command = hubbub_command();
+        command.env("XDG_STATE_HOME", state.path());
+        command.args(["--server", &hub.addr().to_string(), "--token", &token]);
+        command.args("sub k.a k.b --raw --resume x --since 1h --count 3".split(' '));
+        Program::start(command)
+    };
+
+    let mut first = subscribe();
+    operator.ask("publish k.a 1").ok();
+    assert_eq!(first.must_line(), "1");
+    for command in ["deny bob k.a", "publish k.a 2", "publish k.b 3", "publish k.b 4"] {
+        operator.ask(command).ok();
+    }
+    let first = first.finish();
+    assert!(first.failed(1).contains("k.a") && first.stdout.is_empty(), "{first:?}");
+
+    operator.ask("allow bob k.a default").ok();
+    assert_eq!(subscribe().finish().ok(), "2\n3\n4\n");
 }
