@@ -49,8 +49,10 @@ fn a_login_is_used_by_all_later_commands_until_the_logout() {
     let file = home.path().join("config/hubbub/logins.json");
     let saved = std::fs::read_to_string(&file).unwrap();
     assert!(saved.contains("tk_") && !saved.contains(PASSWORD), "{saved}");
-    // The next login replaces the token of this one.
+    // Logging in again keeps the login, and with it the tokens that it has created.
+    let script = ann(&["token", "create", "ann", "--label", "cron"], "").ok().trim().to_owned();
     ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+    ann(&["--token", &script, "pub", "team.x", "hi"], "").ok();
     assert_eq!(ann(&["access"], "").ok().matches("hubbub on ").count(), 1);
     assert_eq!(ann(&["logout"], "").ok(), "ann is logged out\n");
     ann(&["pub", "team.x", "hi"], "").failed(1);

@@ -53,14 +53,25 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
                        yourself with hubbub account add NAME --admin";
         return Err(Failure::local(message));
     };
-    let saved = Saved { token: own_token(&globals, &client, &account).await?, account };
+    let from_password = !args.with_token;
+    let saved = match &before {
+        // Replacing an equivalent login would revoke the tokens that were created with it.
+        Some(before)
+            if from_password && before.from_password && is_valid(&globals, before, &account).await =>
+        {
+            before.clone()
+        }
+        _ => Saved { token: own_token(&globals, &client, &account).await?, account, from_password },
+    };
     logins::keep(&globals.addresses(None).join(","), Some(&saved))?;
     let mut out = Output::new();
     out.text(&format!("logged in to {} as {}\n", shown(&client.server().server), shown(&saved.account)))?;
     out.flush()?;
     let _ = client.close().await;
     // Revoking the token that was given would revoke the new one, which is derived from it.
-    if let Some(before) = before.filter(|before| Some(&before.token) != globals.token.as_ref()) {
+    if let Some(before) =
+        before.filter(|before| *before != saved && Some(&before.token) != globals.token.as_ref())
+    {
         // The one of an earlier login is of no use any more, and perhaps ended long ago.
         let _ = give_up(&globals, &before).await;
     }
@@ -71,6 +82,15 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// Returns whether the hub still accepts a saved login, for this account.
+async fn is_valid(globals: &Globals, login: &Saved, account: &str) -> bool {
+    let globals = Globals { token: Some(login.token.clone()), ..globals.clone() };
+    let Ok(client) = globals.connect(Lost::End).await else { return false };
+    let is_same_account = client.account().is_some_and(|own| own == account);
+    let _ = client.close().await;
+    is_same_account
 }
 
 /// The options for the server that was named.
@@ -113,7 +133,7 @@ Examples:
   hubbub logout
   hubbub logout hub.example.org
 
-The hub deletes the token, too.")]
+The hub deletes the token, too, and the tokens that you created with it for your own account.")]
 pub struct LogoutArgs {
     /// The hub's address [default: that of --server]
     #[arg(value_name = "SERVER")]

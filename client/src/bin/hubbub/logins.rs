@@ -19,6 +19,9 @@ pub struct Saved {
     pub account: String,
     /// Its token for this machine.
     pub token: String,
+    /// Whether the token was issued for the account's password, and so has all its rights.
+    #[serde(default)]
+    pub from_password: bool,
 }
 
 /// By the server's address, as it is connected to.
@@ -76,7 +79,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("hubbub");
         assert!(read(&folder).unwrap().is_empty());
-        let ann = Saved { account: "ann".into(), token: "tk_1".into() };
+        let ann = Saved { account: "ann".into(), token: "tk_1".into(), from_password: true };
         change(&folder, "a:1,b:1", Some(&ann)).unwrap();
         change(&folder, "c:1", Some(&ann)).unwrap();
         change(&folder, "a:1", None).unwrap();
