@@ -75,7 +75,7 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         // The one of an earlier login is of no use any more, and perhaps ended long ago.
         let _ = give_up(&globals, &before).await;
     }
-    if is_named && std::env::var_os("HUBBUB_SERVER").is_none() {
+    if is_named && std::env::var("HUBBUB_SERVER").ok().is_none_or(|default| default != globals.server) {
         aside(&format!(
             "use it with --server {0}, or set HUBBUB_SERVER={0} for all commands",
             globals.server
