@@ -218,3 +218,15 @@ fn a_person_logs_in_on_the_full_screen_and_sees_a_channel_being_closed() {
     terminal.sees("the connection ended: not-allowed: ");
     assert!(!traces(&terminal).contains(PASSWORD));
 }
+
+#[test]
+fn the_operator_learns_that_a_saved_login_limits_its_rights() {
+    let hub = team();
+    on_the_server(&hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
+    let add = ["account", "add", "dan", "--no-password"];
+    let refused = on_the_server(&hub, &add, "");
+    assert!(refused.failed(1).contains("your saved login is not an admin's"), "{refused:?}");
+
+    on_the_server(&hub, &["logout"], "").ok();
+    on_the_server(&hub, &add, "").ok();
+}

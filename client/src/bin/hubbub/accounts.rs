@@ -144,7 +144,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     // What the hub would refuse is said before somebody types a password twice.
     let known: AccessReply = client.command("access", ()).await?;
-    if !args.admin && !known.accounts.iter().any(|account| account.role == "admin") {
+    if !args.admin && known.accounts.is_empty() {
         let name = shown(&args.account);
         let message = format!("the first account must be an admin's: hubbub account add {name} --admin");
         return Err(Failure::local(message));

@@ -171,6 +171,11 @@ impl Globals {
             None if said.contains("that token") => {
                 format!("your saved login has ended: hubbub login{server} makes a new one, hubbub logout{server} forgets it")
             }
+            None if said.contains("is for admins")
+                && self.login_token().is_ok_and(|saved| saved.is_some()) =>
+            {
+                format!("your saved login is not an admin's; if you run the server, add --data-dir with its data folder, or run hubbub logout{server}")
+            }
             _ if said.contains("log in") => format!("to log in: hubbub login{server}"),
             _ if said.starts_with("you may not") => "hubbub access shows what you may do".to_owned(),
             _ => return failure,
