@@ -117,14 +117,23 @@ fn a_lost_write_ahead_log_undoes_no_logout() {
 }
 
 #[test]
-fn messages_without_a_channel_stop_the_start() {
-    let disk = Store::Sqlite.disk().unwrap();
-    let token = create_closed_hub(&disk);
-    disk.sql("DELETE FROM channel");
-    let remedy = "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)";
-    assert_refused(|| disk.hub(), remedy);
-    disk.sql(remedy);
-    assert_closed(&disk.hub().start(), &token);
+fn rows_that_a_salvage_has_lost_fail_the_check_and_stop_the_start() {
+    for (loss, remedy) in [
+        ("DELETE FROM channel", "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"),
+        ("DELETE FROM server", "INSERT INTO server VALUES (random() & 65535, 0)"),
+    ] {
+        let disk = Store::Sqlite.disk().unwrap();
+        let token = create_closed_hub(&disk);
+        disk.sql(loss);
+        let mut check = std::process::Command::new(hubbub_tests::binaries::hubbubd());
+        check.args(["check", "--database", "--data-dir"]).arg(disk.path());
+        let report = hubbub_tests::Program::start(check).finish();
+        assert!(report.code == Some(1) && report.stdout.contains(remedy), "{report:?}");
+
+        assert_refused(|| disk.hub(), remedy);
+        disk.sql(remedy);
+        assert_closed(&disk.hub().start(), &token);
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Checks a database for damage, also while a server uses it. Called by an operator's command, never by the server.
 
+use super::database::check_consistency;
 use super::files::Files;
 use super::transaction::BYTES;
 use super::SqliteReader;
@@ -21,7 +22,7 @@ pub struct Report {
     pub oldest_ms: Option<i64>,
     /// The time of the newest message.
     pub newest_ms: Option<i64>,
-    /// What SQLite finds damaged: at most a hundred sentences. The next start of the server finds it as well, and fails.
+    /// The reasons why the server would refuse to start, one sentence each. SQLite reports at most a hundred.
     pub damage: Vec<String>,
     /// What does not fit together, such as after changes by hand. The server works with it.
     pub oddities: Vec<String>,
@@ -42,8 +43,10 @@ const ODDITIES: &[&str] = &[
 /// Reads the whole database of a folder, and reports what is in it and what is damaged.
 pub fn check(folder: &Path) -> Result<Report, Error> {
     let mut report = Report::default();
-    let result =
-        SqliteReader::open(folder).and_then(|reader| reader.read(|connection| read(connection, &mut report)));
+    let result = SqliteReader::open(folder).and_then(|reader| {
+        reader.read(|connection| read(connection, &mut report))?;
+        reader.read(|connection| Ok(check_consistency(connection)))?
+    });
     match result {
         Err(error) if error.kind == Kind::Damaged => report.damage.push(error.message),
         other => other?,

@@ -225,7 +225,7 @@ fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
     connection.set_prepared_statement_cache_capacity(64);
     schema::upgrade(&connection, STEPS)?;
     check_integrity(&connection, "PRAGMA integrity_check(access)")?;
-    check_orphans(&connection)?;
+    check_consistency(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     Ok(connection)
 }
@@ -234,13 +234,22 @@ fn missing(files: &Files) -> Error {
     Error::new(Kind::Damaged, format!("{} is missing or empty", files.database.display()))
 }
 
-/// Refuses messages whose channel id is not yet assigned: a new channel would get that id, and with it their contents.
-fn check_orphans(connection: &Connection) -> Result<(), Error> {
-    let select =
-        "SELECT ifnull((SELECT max(channel) FROM message), 0) > ifnull((SELECT max(id) FROM channel), 0)";
-    if connection.query_row(select, [], |row| row.get(0))? {
-        let message = "some messages belong to no channel; remove them with \
-            DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)";
+/// Fails with [`Kind::Damaged`] and a remedy if rows are missing that the server relies on, as after a salvage.
+pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
+    if !connection.query_row("SELECT EXISTS (SELECT * FROM server)", [], |row| row.get::<_, bool>(0))? {
+        let message =
+            "the table server is empty; repair it with INSERT INTO server VALUES (random() & 65535, 0)";
+        return Err(Error::new(Kind::Damaged, message));
+    }
+
+    // A new channel would get the id that these messages refer to, and with it their contents.
+    let select = "SELECT count(*) FROM message WHERE channel > ifnull((SELECT max(id) FROM channel), 0)";
+    let orphans: i64 = connection.query_row(select, [], |row| row.get(0))?;
+    if orphans > 0 {
+        let message = format!(
+            "the channels of at least {orphans} messages are lost; copy what you need from the table message, then \
+             discard them for good with DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"
+        );
         return Err(Error::new(Kind::Damaged, message));
     }
     Ok(())
