@@ -56,6 +56,8 @@ pub struct Replay {
     is_time: bool,
     /// Everything up to here was sent.
     after: MessageId,
+    /// Whether a read from `since` starts earlier, to cover clock skew. It does not if a page merely ends there.
+    may_rewind: bool,
     /// Later ones that were sent too.
     sent: BTreeSet<MessageId>,
     /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
@@ -95,6 +97,7 @@ impl Replay {
             since,
             is_time,
             after: since,
+            may_rewind: true,
             sent: BTreeSet::new(),
             floor: MessageId::default(),
             here: None,
@@ -241,7 +244,8 @@ impl Replay {
         let is_shared = patterns.iter().all(|one| !one.is_wild() && is_shared(one.as_str(), &server.hub));
         let everyone = server.cluster.everyone();
         let is_exact = is_shared && patterns.len() == 1 && self.numbered.since_in.is_some();
-        if self.after == self.since && !self.is_time && !is_looking && !is_exact {
+        if self.may_rewind && self.after == self.since && !self.is_time && !is_looking && !is_exact {
+            self.may_rewind = false;
             let history = &server.hub.channels.history;
             // The messages of one channel are always delivered in the order of their ids.
             let has_many = patterns.len() > 1 || patterns.iter().any(Pattern::is_wild);
@@ -254,6 +258,7 @@ impl Replay {
             } else if let Some(first) = self.late.iter().map(|(first, _)| first - 1).min() {
                 self.after = MessageId { place: first, ..self.since };
             }
+            self.after = self.after.max(self.floor);
         }
         let everyone = if is_shared || is_looking { Asked::default() } else { everyone };
         let place = match is_looking {
@@ -296,6 +301,7 @@ impl Replay {
         asker.server.subscribe_with(client, &stand_in, &self.new, asker.batch)?;
         asker.server.cluster.peers.tell_changes(&asker.server.hub, asker.batch);
         self.stand_in = Some(stand_in);
+        self.may_rewind = true;
         if self.after > self.since {
             self.after = earlier(self.after).max(self.since).max(self.floor);
         }

@@ -222,3 +222,22 @@ fn a_cursor_does_not_move_past_a_channel_that_is_denied_for_a_while() {
     operator.ask("allow bob k.a default").ok();
     assert_eq!(subscribe().finish().ok(), "2\n3\n4\n");
 }
+
+#[test]
+fn a_replay_ends_if_its_cursor_is_the_end_of_a_page() {
+    let cluster = Cluster::with(2, |_, hub| hub.args(["--database=false"]));
+    cluster.wait_joined();
+    let mut publisher = cluster.client(0, Encoding::Json);
+    for n in 0..22 {
+        publish(&mut publisher, &format!("k.{n:02}"), n, 200_000);
+    }
+
+    // A page holds about ten of them.
+    for cursor in 8..12 {
+        let history = publisher.ask(&format!("history k.{cursor:02}"));
+        let since = history.json()["messages"][0]["id"].as_str().unwrap();
+        let mut subscriber = cluster.client(0, Encoding::Json);
+        subscriber.ask(&format!("subscribe k.> since={since}")).ok();
+        assert_eq!(numbers(&mut subscriber), Vec::from_iter(cursor + 1..22));
+    }
+}
