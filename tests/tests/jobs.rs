@@ -251,3 +251,26 @@ fn large_jobs_do_not_close_the_member_that_reads_them() {
     }
     wait_idle(&hub);
 }
+
+#[test]
+fn the_first_jobs_of_many_groups_do_not_overflow_a_worker() {
+    let hub = Hub::with(["--max-queue", "64KiB"]);
+    let channels: Vec<_> = (0..6).map(|n| format!("jobs.{n}")).collect();
+    let subscribe = format!("subscribe {} group=workers ack=on", channels.join(" "));
+    hub.client(Encoding::Json).ask(&subscribe).ok();
+    wait::until("the first worker to leave", || (hub.stat("subscriptions") == 0).then_some(()));
+    let mut publisher = hub.client(Encoding::Json);
+    for channel in &channels {
+        publisher.ask(&format!("publish {channel} {}", "x".repeat(25_000))).ok();
+    }
+
+    let mut worker = hub.client(Encoding::Json);
+    worker.ask(&subscribe).ok();
+    let mut done = BTreeSet::new();
+    for _ in &channels {
+        let job = next(&mut worker);
+        ack(&mut worker, &job);
+        done.insert(job.get("channel").as_str().unwrap().to_owned());
+    }
+    assert_eq!(done, BTreeSet::from_iter(channels));
+}

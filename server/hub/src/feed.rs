@@ -96,32 +96,23 @@ impl Feed {
         self.state.lock().members.len()
     }
 
-    /// How many more jobs they may have together. `has` tells how many each of them has.
-    pub fn free(&self, has: impl Fn(u64) -> usize) -> usize {
-        let members = &self.state.lock().members;
-        members.iter().map(|(key, (client, terms))| room(client, terms, has(*key))).sum()
+    /// Returns how many more jobs the members can take together. `capacity` returns that for one member.
+    pub fn free(&self, mut capacity: impl FnMut(&Client, &Terms) -> usize) -> usize {
+        self.state.lock().members.values().map(|(client, terms)| capacity(client, terms)).sum()
     }
 
-    /// The next member that may have one more job. They take turns.
-    pub fn next_member(&self, has: impl Fn(u64) -> usize) -> Option<(Arc<Client>, Terms)> {
+    /// Returns the next member, round-robin, whose `capacity` is at least one job.
+    pub fn next_member(
+        &self,
+        mut capacity: impl FnMut(&Client, &Terms) -> usize,
+    ) -> Option<(Arc<Client>, Terms)> {
         let mut state = self.state.lock();
         let State { members, turn, .. } = &mut *state;
         let is_free = |at: &usize| {
-            members.get_index(*at).is_some_and(|(key, (client, terms))| room(client, terms, has(*key)) > 0)
+            members.get_index(*at).is_some_and(|(_, (client, terms))| capacity(client, terms) > 0)
         };
         let at = (0..members.len()).map(|n| (*turn + n) % members.len()).find(is_free)?;
         *turn = at + 1;
         members.get_index(at).map(|(_, member)| member.clone())
-    }
-}
-
-/// How many more jobs a member may have. While many bytes wait to be written to it, none but its first: its next answer
-/// makes the group look again.
-fn room(client: &Client, terms: &Terms, has: usize) -> usize {
-    let left = terms.in_flight.saturating_sub(has);
-    if left == 0 || !client.outbox.is_open() || has > 0 && client.outbox.is_filling() {
-        0
-    } else {
-        left
     }
 }

@@ -95,6 +95,8 @@ pub(super) struct State {
     pub held: HashMap<u32, Held>,
     by_client: BTreeSet<(u64, u32)>,
     by_deadline: BTreeSet<(Instant, u32)>,
+    /// The groups that wait for a client's next answer, because its outbox was filling.
+    deferred: HashMap<u64, BTreeSet<Key>>,
     /// The linked servers.
     pub servers: BTreeMap<u64, Arc<dyn Remote>>,
     /// Whether the server stops. Then it hands out no more jobs.
@@ -160,6 +162,30 @@ impl Group {
     }
 }
 
+/// Returns a function that computes how many more jobs a member of `group` can take.
+///
+/// A member whose outbox is filling takes none until it answers a delivery, of whichever group; `deferred` records the wait. A
+/// member without deliveries always takes one, because no answer would wake the group.
+fn capacity<'a>(
+    group: &'a Group,
+    by_client: &'a BTreeSet<(u64, u32)>,
+    deferred: &'a mut HashMap<u64, BTreeSet<Key>>,
+) -> impl FnMut(&Client, &Terms) -> usize + 'a {
+    move |client, terms| {
+        let left = terms.in_flight.saturating_sub(group.busy.get(&client.key).copied().unwrap_or_default());
+        if left == 0 || !client.outbox.is_open() {
+            return 0;
+        }
+
+        let has_deliveries = || by_client.range((client.key, 0)..=(client.key, u32::MAX)).next().is_some();
+        if client.outbox.is_filling() && has_deliveries() {
+            deferred.entry(client.key).or_default().insert(group.feed.key.clone());
+            return 0;
+        }
+        left
+    }
+}
+
 impl State {
     /// Moves new messages into a group's queue. Returns how many jobs were lost because there is no room.
     pub fn collect(&mut self, feed: &Feed, batch: &mut Batch) -> usize {
@@ -190,9 +216,8 @@ impl State {
         if sources.is_empty() {
             return;
         }
-        let has = |client: u64| group.busy.get(&client).copied().unwrap_or_default();
         let asked: usize = group.sources.values().sum();
-        let mut free = feed.free(has).saturating_sub(asked);
+        let mut free = feed.free(capacity(group, &self.by_client, &mut self.deferred)).saturating_sub(asked);
         group.turn = group.turn.wrapping_add(1);
         let (turn, count) = (group.turn, sources.len());
         for n in 0..count {
@@ -236,8 +261,8 @@ impl State {
     /// Gives a job to the next member here. Returns false if none can take it.
     fn deliver(&mut self, feed: &Feed, job: Job, from: Option<Arc<str>>, batch: &mut Batch) -> bool {
         let Some(group) = self.groups.get_mut(&feed.key) else { return false };
-        let has = |client: u64| group.busy.get(&client).copied().unwrap_or_default();
-        let Some((client, terms)) = feed.next_member(has) else { return false };
+        let member = feed.next_member(capacity(group, &self.by_client, &mut self.deferred));
+        let Some((client, terms)) = member else { return false };
         let id = loop {
             let id = fastrand::u32(..);
             if !self.held.contains_key(&id) {
@@ -290,6 +315,11 @@ impl State {
         let Held { client, key, from, place, deadline, .. } = held;
         self.by_client.remove(&(client.key, id));
         self.by_deadline.remove(&(deadline, id));
+        for key in self.deferred.remove(&client.key).unwrap_or_default() {
+            if let Some(group) = self.groups.get(&key) {
+                group.feed.ring();
+            }
+        }
         let Some(group) = self.groups.get_mut(&key) else { return };
         if let Some(busy) = group.busy.get_mut(&client.key) {
             *busy -= 1;
