@@ -447,7 +447,8 @@ async fn go_on_after_disk(store: Arc<Store>, writer: Arc<Writer>) {
 
 /// Replicates ACL changes, and re-authorizes connected clients.
 async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
-    let (mut stamp, mut next_end) = (server.access.stamp(None), None);
+    // The first round always enforces: a crash may have come between a revocation and its cleanup.
+    let (mut stamp, mut next_end) = (None, None);
     loop {
         let changed = server.access.changed.listen();
         let mut batch = Batch::new(Now::read());
@@ -460,8 +461,8 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
         let now_ms = batch.now.unix_ms;
         let has_ended = next_end.is_some_and(|at_ms| at_ms <= now_ms);
         next_end = server.access.next_end(now_ms);
-        if has_ended || stamp != server.access.stamp(None) {
-            stamp = server.access.stamp(None);
+        if has_ended || stamp != Some(server.access.stamp(None)) {
+            stamp = Some(server.access.stamp(None));
             server.revoke_schedules(now_ms);
             for client in server.hub.clients.all() {
                 server.enforce(&client, &mut batch);

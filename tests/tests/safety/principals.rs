@@ -2,6 +2,7 @@
 
 use crate::fixture::{account, history, login, token, try_login, visit, with_admin, PASSWORD};
 use hubbub_tests::brokers::Connect;
+use hubbub_tests::disk::Store;
 use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
 use serde_json::json;
 
@@ -231,4 +232,26 @@ fn the_ban_of_an_address_cancels_its_anonymous_schedules() {
 
     operator.ask("ban 192.0.2.1").ok();
     assert_eq!(schedules(&mut operator), 2);
+}
+
+#[test]
+fn a_start_finishes_the_cleanup_of_a_ban() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let mut hub = disk.hub().start();
+    let token = account(&mut with_admin(&hub), "eve", "read-write=>");
+    login(&hub, &token).ask("schedule ops 1h late").ok();
+    let mut device = Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.to(&hub);
+    device.subscribe("news", 1);
+    device.leave();
+    hub.terminate();
+    hub.wait_end();
+    // This is the state after a crash that follows the commit of the ban.
+    disk.sql(r#"INSERT INTO access VALUES ('ban/eve', 1, '{"Ban":{"until_ms":null,"reason":""}}')"#);
+
+    let hub = disk.hub().start();
+    let mut operator = hub.operator();
+    wait::until("the schedule and the session to end", || {
+        let subscribers = operator.ask("publish news x").json()["subscribers"].clone();
+        (schedules(&mut operator) == 0 && subscribers == 0).then_some(())
+    });
 }

@@ -455,13 +455,16 @@ impl Mqtt {
         let (mut others, mut stamp) = (Vec::new(), access.stamp(None));
         let mut next_tick =
             Instant::now() + if self.table.lock().persistent.is_empty() { TICK } else { LINKING };
+        // A crash may have come between a revocation and its cleanup, so the first tick enforces too.
+        let mut is_first_tick = true;
         writer.finish(first).await;
         loop {
             let changed = select_all(
                 [&hub.values.heard, &cluster.peers.changed, &access.changed, &self.more].map(Event::listen),
             );
             let mut batch = Batch::new(Now::read());
-            if std::mem::replace(&mut stamp, access.stamp(None)) != stamp {
+            let is_catching_up = next_tick <= batch.now.instant && std::mem::take(&mut is_first_tick);
+            if std::mem::replace(&mut stamp, access.stamp(None)) != stamp || is_catching_up {
                 for session in self.held() {
                     batch.worked(STORED * session.subscriber.subscription_count());
                     self.end_if_revoked(session.key, &mut batch);
