@@ -255,3 +255,19 @@ fn a_start_finishes_the_cleanup_of_a_ban() {
         (schedules(&mut operator) == 0 && subscribers == 0).then_some(())
     });
 }
+
+#[test]
+fn queued_mqtt_messages_are_authorized_when_they_are_sent() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let token = account(&mut operator, "eve", "read=>");
+    // A Receive Maximum of 1 leaves all but the first message in the queue.
+    let mut device = Connect { token: &token, properties: &[0x21, 0, 1], ..Connect::default() }.to(&hub);
+    device.subscribe("secret", 1);
+    device.subscribe("news", 1);
+    for command in ["publish news 1", "publish secret 2", "publish news 3", "deny eve secret"] {
+        operator.ask(command).ok();
+    }
+
+    assert_eq!([device.take(), device.take()], ["news 1", "news 3"]);
+}

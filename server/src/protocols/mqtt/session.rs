@@ -357,7 +357,13 @@ impl Session {
             };
             let is_due =
                 delivery.is_repeated || Terms::of(draft.headers.as_deref()).expires_ms > batch.now.unix_ms;
-            if !is_due || !write((client, wire, link.max_packet), delivery, channel, &draft.item(), batch) {
+            // The right may have been revoked since the message was queued. An inbox depends on no rule.
+            let may_read = channel.starts_with("$inbox.")
+                || self.server.access.may_see(link.login.as_deref(), Kind::Channel, channel);
+            if !is_due
+                || !may_read
+                || !write((client, wire, link.max_packet), delivery, channel, &draft.item(), batch)
+            {
                 link.queue.take_back().inspect(|entry| self.forget(entry, batch));
             } else if entry.is_stored && !delivery.is_repeated {
                 self.store(entry, batch);
