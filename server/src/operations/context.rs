@@ -70,6 +70,7 @@ impl Server {
     ) -> Server {
         let Limits { max_line, max_frame, .. } = hub.limits;
         let (max_line, max_frame) = (max_line.min(MAX_LOGIN), max_frame.min(MAX_LOGIN));
+        services.set_authorizer(super::services::authorizer(cluster.access.clone()));
         Server {
             strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
             quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),

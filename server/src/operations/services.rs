@@ -1,9 +1,10 @@
 //! Commands about services: request, offer, respond.
 
 use super::context::{done, gather, payload, when_known, Call, Caller, Outcome, Result, Server};
+use crate::access::Access;
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
-use crate::services::NewRequest;
+use crate::services::{Authorizer, NewRequest};
 use hubbub_hub::{Batch, Client};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::Payload;
@@ -49,6 +50,21 @@ impl Server {
         caller.spend(1, || request.payload.raw().len(), batch.now)?;
         self.services.request(&self.hub, caller.client()?, request, batch)
     }
+}
+
+/// Returns the check for pending requests, whose caller or provider may have lost a right, or its login, since they were made.
+pub(super) fn authorizer(access: Arc<Access>) -> Authorizer {
+    Box::new(move |client, right, service, now_ms| {
+        if access.is_plain() {
+            return Ok(());
+        }
+        let login = client.login();
+        access.may_connect(client.ip(), now_ms)?;
+        if let Some(login) = &login {
+            access.check_not_revoked(&login.principal, now_ms)?;
+        }
+        access.may(login.as_deref(), Some(client), right, Kind::Service, service)
+    })
 }
 
 pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {

@@ -6,9 +6,10 @@ use super::pending::{Answers, Finished, Pending, PendingReplies, ReplyTo, Reques
 use super::pool::Pool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
-use super::{MAX_DEPARTED, POOL};
+use super::{Authorizer, MAX_DEPARTED, POOL};
 use hubbub_builtin::{Builtin, Cancelled, Effort, Task, BUILTINS};
-use hubbub_hub::{Batch, Hub, Remote};
+use hubbub_hub::{Batch, Client, Hub, Remote};
+use hubbub_shared::access::Right;
 use hubbub_shared::encoding::{json, Out, Payload};
 use hubbub_shared::refusal::{Code, Refusal};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -46,9 +47,36 @@ pub(super) struct Dispatch {
     pub departed: VecDeque<Arc<str>>,
     /// The services that each client offers, by the client's key.
     pub offered: HashMap<u64, Vec<Arc<str>>>,
+    pub authorizer: Option<Authorizer>,
 }
 
 impl Dispatch {
+    /// Checks that a client still has a right to the service of a pending request.
+    pub fn reauthorize(
+        &self,
+        client: &Client,
+        right: Right,
+        pending: &Pending,
+        batch: &Batch,
+    ) -> Result<(), Refusal> {
+        match (&self.authorizer, &pending.what) {
+            (Some(authorize), What::Request(request)) => {
+                authorize(client, right, &request.service, batch.now.unix_ms)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Dispatch::pass_on`] for a request that a provider has left unanswered. Fails it if its caller has lost the right.
+    pub fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, batch: &mut Batch) {
+        if let ReplyTo::Client(caller, _) = &pending.reply_to {
+            if let Err(refusal) = self.reauthorize(caller, Right::Write, &pending, batch) {
+                return self.fail(pending, &refusal, hub, batch);
+            }
+        }
+        self.pass_on(pending, hub, batch);
+    }
+
     /// Records that the providers of a service here have changed.
     pub fn note(&mut self, name: &Arc<str>) {
         if let Some(changed) = &mut self.changed {

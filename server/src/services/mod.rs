@@ -20,6 +20,7 @@ use event_listener::Event;
 use hubbub_builtin::{Builtin, Effort, Task};
 use hubbub_hub::check_size;
 use hubbub_hub::{memory, Batch, Client, Hub, Observer, NANOSECONDS_A_UNIT};
+use hubbub_shared::access::Right;
 use hubbub_shared::encoding::{Out, Payload};
 use hubbub_shared::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT};
 use hubbub_shared::names::{channel_str, is_hubs_own};
@@ -74,6 +75,9 @@ pub struct NewRequest<'a> {
     pub once: Option<&'a str>,
 }
 
+/// Checks a client's right to the named service at a time, in milliseconds since 1970: `Write` to use it, `Read` to offer it.
+pub type Authorizer = Box<dyn Fn(&Client, Right, &str, i64) -> Result<(), Refusal> + Send>;
+
 /// All services of one server.
 pub struct Services {
     dispatch: Mutex<Dispatch>,
@@ -102,6 +106,7 @@ impl Default for Services {
             orphaned: Vec::new(),
             departed: VecDeque::new(),
             offered: HashMap::new(),
+            authorizer: None,
         };
         Services {
             dispatch: Mutex::new(dispatch),
@@ -295,6 +300,11 @@ impl Services {
         Ok(())
     }
 
+    /// Sets the check that is repeated before a request is redelivered, and before a provider's reply is accepted.
+    pub fn set_authorizer(&self, authorizer: Authorizer) {
+        self.dispatch.lock().authorizer = Some(authorizer);
+    }
+
     /// Runs a built-in service right here, and counts the request.
     fn answer_at_once(&self, own: &Builtin, task: &Task<'_>, batch: &mut Batch) -> Result<String, Refusal> {
         let started = Instant::now();
@@ -318,27 +328,26 @@ impl Services {
     /// Handles the pool's result for a request. The caller may be gone by now.
     pub fn worked(&self, outcome: &Outcome, hub: &Hub, batch: &mut Batch) {
         let result = outcome.answer.as_ref().map(|answer| Payload::Json(answer));
-        if let Some((pending, _guard)) = self.take(outcome.request, POOL, result.is_ok(), batch) {
-            reply(pending, result, hub, batch);
+        let mut dispatch = self.dispatch.lock();
+        if let Some(pending) = dispatch.pending.take(outcome.request, POOL) {
+            Self::complete(dispatch, pending, result, hub, batch);
         }
     }
 
-    /// Removes and counts a finished request, if that provider has it.
+    /// Counts a finished request, and replies to its caller.
     ///
-    /// A reply may be long, so the lock is released, unless the request has an idempotency key: a retry must find it either
-    /// pending or answered. Then the guard is returned, to be held until the reply is cached.
-    fn take(
-        &self,
-        id: u64,
-        provider: u64,
-        is_ok: bool,
-        batch: &Batch,
-    ) -> Option<(Box<Pending>, Option<MutexGuard<'_, Dispatch>>)> {
-        let mut dispatch = self.dispatch.lock();
-        let pending = dispatch.pending.take(id, provider)?;
-        dispatch.ended(&pending, is_ok, batch);
-        let guard = pending.has_key().then_some(dispatch);
-        Some((pending, guard))
+    /// A reply may be long, so the lock is released first, unless the request has an idempotency key: a retry must find it
+    /// either pending or answered.
+    fn complete(
+        mut dispatch: MutexGuard<'_, Dispatch>,
+        pending: Box<Pending>,
+        result: Result<Payload<'_>, &Refusal>,
+        hub: &Hub,
+        batch: &mut Batch,
+    ) {
+        dispatch.ended(&pending, result.is_ok(), batch);
+        let _guard = pending.has_key().then_some(dispatch);
+        reply(pending, result, hub, batch);
     }
 
     /// Counts a new request, and gives it to a provider.
@@ -370,22 +379,23 @@ impl Services {
     ) -> Result<(), Refusal> {
         check_size(answer.map_or_else(|error| error, Payload::raw), None, &hub.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
-        let Some((pending, _guard)) = id.and_then(|id| self.take(id, provider.key, answer.is_ok(), batch))
-        else {
+        let mut dispatch = self.dispatch.lock();
+        let Some(pending) = id.and_then(|id| dispatch.pending.take(id, provider.key)) else {
             let message = "you have no such request; it may have timed out or been given to another provider";
             return Err(Refusal::bad_argument(message));
         };
-        let refusal = match (&pending.what, answer) {
-            (What::Request(Request { service, .. }), Err(text)) => {
+        if let Err(refusal) = dispatch.reauthorize(provider, Right::Read, &pending, batch) {
+            dispatch.redeliver(pending, hub, batch);
+            return Err(refusal);
+        }
+
+        let result = answer.map_err(|text| match &pending.what {
+            What::Request(Request { service, .. }) => {
                 Refusal::new(Code::Internal, format!("{service}: {text}"))
             }
-            (_, Err(text)) => Refusal::new(Code::Internal, text.to_owned()),
-            (_, Ok(payload)) => {
-                reply(pending, Ok(payload), hub, batch);
-                return Ok(());
-            }
-        };
-        reply(pending, Err(&refusal), hub, batch);
+            What::Question(_) => Refusal::new(Code::Internal, text.to_owned()),
+        });
+        Self::complete(dispatch, pending, result.as_ref().copied(), hub, batch);
         Ok(())
     }
 
@@ -456,7 +466,7 @@ impl Services {
                 drop(dispatch);
                 ended.into_iter().for_each(|pending| reply(pending, Ok(Payload::Json("null")), hub, batch));
             } else if let Some(pending) = dispatch.pending.take(id, gone) {
-                dispatch.pass_on(pending, hub, batch);
+                dispatch.redeliver(pending, hub, batch);
             }
         }
         self.alarm.notify(1);

@@ -382,7 +382,7 @@ impl Services {
                 let Some(pending) = dispatch.pending.take(id, server) else { return };
                 // The server's last provider has gone, but other servers may have some.
                 if result.as_ref().is_err_and(|refusal| refusal.code == Code::NoResponders) {
-                    return dispatch.pass_on(pending, hub, batch);
+                    return dispatch.redeliver(pending, hub, batch);
                 }
                 dispatch.ended(&pending, result.is_ok(), batch);
                 // Under the lock, so that a retry finds the request either pending or answered.

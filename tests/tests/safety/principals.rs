@@ -271,3 +271,38 @@ fn queued_mqtt_messages_are_authorized_when_they_are_sent() {
 
     assert_eq!([device.take(), device.take()], ["news 1", "news 3"]);
 }
+
+/// Returns a hub, its operator, two providers of `deploy`, and a caller whose request the first provider has, with its id.
+fn pending_request() -> (Hub, Client, [Client; 2], Client, String) {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let [mut first, mut second, mut caller] =
+        ["first", "second", "caller"].map(|name| login(&hub, &account(&mut operator, name, "read-write=>")));
+    first.ask("serve deploy").ok();
+    caller
+        .say_object(json!({"op": "request", "id": 1, "service": "deploy", "data": 1, "timeout_ms": 600_000}));
+    let id = first.event().get("request_id").as_str().unwrap().to_owned();
+    second.ask("serve deploy").ok();
+    (hub, operator, [first, second], caller, id)
+}
+
+#[test]
+fn a_request_is_authorized_again_before_it_is_redelivered() {
+    let (_hub, mut operator, [first, mut second], mut caller, _) = pending_request();
+    operator.ask("deny caller service:deploy").ok();
+    drop(first);
+
+    assert_eq!(caller.reply("request").code(), "not-allowed");
+    second.nothing_more();
+}
+
+#[test]
+fn the_reply_of_a_denied_provider_is_refused() {
+    let (_hub, mut operator, [mut first, mut second], mut caller, id) = pending_request();
+    operator.ask("deny first service:deploy").ok();
+    assert_eq!(first.ask(&format!("respond {id} forged")).code(), "not-allowed");
+
+    let id = second.event().get("request_id").as_str().unwrap().to_owned();
+    second.ask(&format!("respond {id} genuine")).ok();
+    assert!(caller.reply("request").whole().to_string().contains("genuine"));
+}
