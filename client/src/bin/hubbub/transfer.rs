@@ -171,8 +171,12 @@ impl Importer {
         }
         let reply: Result<ImportReply, _> = self.client.command("import", Messages { messages: part }).await;
         let reply = reply.map_err(|error| {
-            let failure = Failure::from(error);
-            Failure::new(failure.exit, format!("lines {first} to {last}: {}", failure.message))
+            let Failure { exit, mut message } = Failure::from(error);
+            if message.starts_with("too-large") {
+                message +=
+                    "; start the server with a larger --max-frame or --max-queue, and import the file again";
+            }
+            Failure::new(exit, format!("lines {first} to {last}: {message}"))
         })?;
         self.added += reply.added;
         Ok(())
