@@ -273,7 +273,7 @@ impl Replay {
         let look_up = has_disk.then(|| LookUp::After { patterns: patterns.clone(), place });
         let to = Asked { look_up, ..everyone };
         if to.is_nobody() {
-            *self.found.lock() = Some((here, to.missing));
+            *self.found.lock() = Some((Page::join([here]), to.missing));
             return Some(());
         }
         // Events about a server are stored on that server only, and each tells of all.

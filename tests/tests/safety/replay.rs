@@ -157,7 +157,9 @@ fn numbers(subscriber: &mut Client) -> Vec<usize> {
 
 #[test]
 fn a_replay_from_memory_may_be_larger_than_the_queue() {
-    assert_replays_all(&[Hub::with(["--max-queue", "128KiB"])], 10, 200);
+    for database in ["--database=true", "--database=false"] {
+        assert_replays_all(&[Hub::with(["--max-queue", "128KiB", database])], 10, 200);
+    }
 }
 
 hubbub_tests::on_every_store!(a_replay_from_disk_may_be_larger_than_the_queue);
