@@ -266,11 +266,8 @@ fn the_first_jobs_of_many_groups_do_not_overflow_a_worker() {
 
     let mut worker = hub.client(Encoding::Json);
     worker.ask(&subscribe).ok();
-    let mut done = BTreeSet::new();
-    for _ in &channels {
-        let job = next(&mut worker);
-        ack(&mut worker, &job);
-        done.insert(job.get("channel").as_str().unwrap().to_owned());
-    }
-    assert_eq!(done, BTreeSet::from_iter(channels));
+    // No group waits for the acknowledgement of another one's job.
+    let received: BTreeSet<_> =
+        channels.iter().map(|_| next(&mut worker).get("channel").as_str().unwrap().to_owned()).collect();
+    assert_eq!(received, BTreeSet::from_iter(channels));
 }

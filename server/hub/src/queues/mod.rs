@@ -147,6 +147,7 @@ impl Queues {
         if !state.is_draining {
             state.hand_out(feed, batch);
         }
+        state.schedule_retry(batch.now.instant);
         let is_sooner = state.is_sooner(&feed.key);
         let has_failed = state.groups.get(&feed.key).is_some_and(|group| group.queue.has_failed());
         drop(state);
@@ -253,6 +254,7 @@ impl Queues {
                 group.feed.ring();
             }
         }
+        state.retry_deferred(now);
         let saves = state.save_at.take_if(|at| *at <= now).is_some();
         (state.next(), saves)
     }

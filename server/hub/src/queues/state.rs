@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// How old a change is when it is saved. A crash loses no more. As for the messages of channels.
 const SAVE_EVERY: Duration = Duration::from_millis(200);
+/// How long a group waits for a member's outbox to drain. A guess.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Jobs of a queue that are saved at a time. A guess at ten milliseconds.
 const MAX_SAVED: usize = 2_000;
 /// After this time, a message has come. Those of kept channels wait for the disk first. A guess.
@@ -95,8 +97,9 @@ pub(super) struct State {
     pub held: HashMap<u32, Held>,
     by_client: BTreeSet<(u64, u32)>,
     by_deadline: BTreeSet<(Instant, u32)>,
-    /// The groups that wait for a client's next answer, because its outbox was filling.
-    deferred: HashMap<u64, BTreeSet<Key>>,
+    /// The groups with a member whose outbox was filling, and when they try again.
+    deferred: BTreeSet<Key>,
+    retry_at: Option<Instant>,
     /// The linked servers.
     pub servers: BTreeMap<u64, Arc<dyn Remote>>,
     /// Whether the server stops. Then it hands out no more jobs.
@@ -164,12 +167,12 @@ impl Group {
 
 /// Returns a function that computes how many more jobs a member of `group` can take.
 ///
-/// A member whose outbox is filling takes none until it answers a delivery, of whichever group; `deferred` records the wait. A
-/// member without deliveries always takes one, because no answer would wake the group.
+/// A member whose outbox is filling takes none, and the group is added to `deferred`. A member without any delivery is exempt, so
+/// that its other subscriptions cannot starve it.
 fn capacity<'a>(
     group: &'a Group,
     by_client: &'a BTreeSet<(u64, u32)>,
-    deferred: &'a mut HashMap<u64, BTreeSet<Key>>,
+    deferred: &'a mut BTreeSet<Key>,
 ) -> impl FnMut(&Client, &Terms) -> usize + 'a {
     move |client, terms| {
         let left = terms.in_flight.saturating_sub(group.busy.get(&client.key).copied().unwrap_or_default());
@@ -179,7 +182,7 @@ fn capacity<'a>(
 
         let has_deliveries = || by_client.range((client.key, 0)..=(client.key, u32::MAX)).next().is_some();
         if client.outbox.is_filling() && has_deliveries() {
-            deferred.entry(client.key).or_default().insert(group.feed.key.clone());
+            deferred.insert(group.feed.key.clone());
             return 0;
         }
         left
@@ -315,11 +318,6 @@ impl State {
         let Held { client, key, from, place, deadline, .. } = held;
         self.by_client.remove(&(client.key, id));
         self.by_deadline.remove(&(deadline, id));
-        for key in self.deferred.remove(&client.key).unwrap_or_default() {
-            if let Some(group) = self.groups.get(&key) {
-                group.feed.ring();
-            }
-        }
         let Some(group) = self.groups.get_mut(&key) else { return };
         if let Some(busy) = group.busy.get_mut(&client.key) {
             *busy -= 1;
@@ -346,6 +344,23 @@ impl State {
         group.queue.answer(place, from, &outcome, batch.now.instant);
     }
 
+    /// Starts the timer of the deferred groups, if there are some and it does not run.
+    pub fn schedule_retry(&mut self, now: Instant) {
+        if !self.deferred.is_empty() {
+            self.retry_at.get_or_insert(now + RETRY_AFTER);
+        }
+    }
+
+    /// Wakes the deferred groups if their timer has expired.
+    pub fn retry_deferred(&mut self, now: Instant) {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            let deferred = std::mem::take(&mut self.deferred);
+            for group in deferred.iter().filter_map(|key| self.groups.get(key)) {
+                group.feed.ring();
+            }
+        }
+    }
+
     /// When something is due next. Sets the alarm.
     pub fn next(&mut self) -> Option<Instant> {
         let later = self.groups.values().filter_map(|group| group.queue.deadline()).min();
@@ -365,7 +380,7 @@ impl State {
     }
 
     fn alarm_of_members(&self) -> Option<Instant> {
-        self.by_deadline.first().map(|(at, _)| *at).into_iter().chain(self.save_at).min()
+        self.by_deadline.first().map(|(at, _)| *at).into_iter().chain(self.save_at).chain(self.retry_at).min()
     }
 
     /// Tells a server which groups there are.
