@@ -40,7 +40,8 @@ impl Ongoing {
     pub fn is_blocked(&self, client: &Client) -> bool {
         self.0.as_ref().is_some_and(|unfinished| {
             let pending = client.pending_commands.load(Ordering::Acquire);
-            pending >= unfinished.goes_on_below || client.outbox.is_filling()
+            // `has_read_all` arms the wake-up again, which any earlier drain has consumed.
+            pending >= unfinished.goes_on_below || !client.has_read_all() && client.outbox.is_filling()
         })
     }
 
