@@ -283,18 +283,28 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
         return None;
     }
     let (mut effects, mut needs_login) = (Effects::default(), false);
-    {
+    let has_revocation = incoming.iter().any(is_revocation);
+    let mut handle = |effects: &mut Effects| {
         let mut session = shared.session.lock();
         for one in incoming.drain(..) {
             if needs_fallback_login(&one, &session, &shared.options) {
                 needs_login = true;
                 break;
             }
-            session.handle(one, &mut effects);
+            session.handle(one, effects);
         }
         if effects.restored {
             session.reconnected();
         }
+    };
+    if has_revocation {
+        // The reader of an ended stream may subscribe again at once. That must come after the `unsubscribe` of the old one.
+        shared.out.send_now(|bytes| {
+            handle(&mut effects);
+            bytes.append(&mut effects.lines);
+        });
+    } else {
+        handle(&mut effects);
     }
     if !effects.lines.is_empty() {
         shared.out.send_now(|bytes| bytes.extend_from_slice(&effects.lines));
@@ -318,12 +328,16 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     Some(End { why, revocation, retry_ms, elsewhere })
 }
 
+fn is_revocation(incoming: &Incoming) -> bool {
+    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
+}
+
 /// Whether a hub that was open has revoked a right, which reconnecting with the fallback token restores.
 fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
     let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs) else {
         return false;
     };
-    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
+    is_revocation(incoming)
         && options.reconnect
         && !session.hello().restricted
         && session.hello().account.is_none()
