@@ -109,12 +109,18 @@ impl Batch {
 
     /// Counts a command by the time that it took, in case that is more than what it has counted itself.
     pub fn ran_command(&mut self) {
-        let Some((started, commands)) = &mut self.clock else { return };
+        let Some((_, commands)) = &mut self.clock else { return };
         *commands += 1;
         if *commands == COMMANDS_A_LOOK {
             *commands = 0;
-            let took = started.elapsed().as_nanos() as usize / NANOSECONDS_A_UNIT;
-            self.work = self.work.max(took);
+            self.charge_elapsed();
+        }
+    }
+
+    /// Raises the work to the time since the batch began, if it watches the clock.
+    pub fn charge_elapsed(&mut self) {
+        if let Some((started, _)) = self.clock {
+            self.work = self.work.max(started.elapsed().as_nanos() as usize / NANOSECONDS_A_UNIT);
         }
     }
 

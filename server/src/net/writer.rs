@@ -128,6 +128,10 @@ impl Writer {
     /// Ends a batch, and schedules its receivers for the end of the turn.
     pub fn hand_over(&self, mut batch: Batch) -> Turn {
         self.hub.settle(&mut batch);
+        // A command may take far longer than it estimates. Many of those would exceed a turn before it counts as crowded.
+        if batch.is_long() {
+            batch.charge_elapsed();
+        }
         self.work.fetch_add(batch.work(), Ordering::Relaxed);
         let (bytes, pressed, since) = (batch.bytes, batch.pressed, batch.now.instant);
         let dirty = batch.into_dirty();
