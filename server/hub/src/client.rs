@@ -165,6 +165,19 @@ pub trait Handler: Send + Sync {
     fn wants_more(&self) -> bool {
         true
     }
+
+    /// Replaces [`Handler::take`] for a run with very large messages, so that subscriptions share their bytes.
+    ///
+    /// Returns how many of `count` messages it takes, and the number with which the format encodes a template of each.
+    /// Handlers that return the same number share the template. `None` leaves the decision to `take`.
+    fn take_templates(&self, _count: usize) -> Option<(usize, u64)> {
+        None
+    }
+
+    /// Appends this subscription's version of the start of a template, and returns the offset of the unchanged rest.
+    fn rewrite_head(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
+        0
+    }
 }
 
 /// What a [`Handler`] has decided.

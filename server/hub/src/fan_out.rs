@@ -2,19 +2,20 @@
 //! once per subscriber. [`crate::remote`] sends it to other servers.
 
 use crate::batch::Batch;
-use crate::block::Encoded;
-use crate::client::{Client, Take};
+use crate::block::{Block, Encoded, SHARE_FROM};
+use crate::client::{Client, Handler, Take};
 use crate::feed::Feed;
 use crate::format::{Format, TEXT};
 use crate::matcher::PatternNode;
 use crate::message::{Item, Publisher, Run, Wanted};
 use crate::subscribers::{pick, Group, Lane, Member, Subscribers};
+use bytes::Bytes;
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::event::Message;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
 use std::cell::Cell;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -31,6 +32,8 @@ const SKIPS_A_MESSAGE: usize = 8;
 const FREE_ENCODINGS: usize = 8;
 /// Bytes of a message from which filtered streams share its encoding. A guess at twenty microseconds of encoding.
 const LARGE: usize = 4 << 10;
+/// Bytes of a message from which handlers share a template of it. A guess at where a copy costs far more than a block.
+const VERY_LARGE: usize = 32 << 10;
 
 /// What all messages of a run have in common for one lane: the common fields and the subscription's number.
 #[derive(Clone, Copy)]
@@ -55,6 +58,11 @@ impl<'a> Head<'a> {
     }
 }
 
+/// Returns whether the payload and headers of some message have at least this many bytes.
+fn has_message_of(items: &[Item<'_>], bytes: usize) -> bool {
+    items.iter().any(|item| item.payload.raw().len() + item.headers.map_or(0, str::len) >= bytes)
+}
+
 /// The delivery of one run.
 pub struct FanOut<'a, 'b> {
     head: Head<'a>,
@@ -73,6 +81,10 @@ pub struct FanOut<'a, 'b> {
     pub groups: usize,
     /// How often the first message was encoded.
     encodings: usize,
+    /// Whether a message is [`VERY_LARGE`], once that was needed.
+    is_very_large: Option<bool>,
+    /// The templates for [`Handler::take_templates`], by format, number and index of the message.
+    templates: HashMap<(*const Format, u64, usize), Bytes, foldhash::fast::FixedState>,
 }
 
 /// What decides how some of the messages are encoded.
@@ -122,6 +134,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             receivers: 0,
             groups: 0,
             encodings: 0,
+            is_very_large: None,
+            templates: HashMap::default(),
         }
     }
 
@@ -228,6 +242,44 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.groups += streams.len();
     }
 
+    /// Queues very large messages with a head of the handler's own, and the rest by reference. Returns whether the client got
+    /// any, or `None` if templates do not apply.
+    fn deliver_templates(
+        &mut self,
+        client: &Arc<Client>,
+        handler: &dyn Handler,
+        range: Range<usize>,
+        is_alone: bool,
+    ) -> Option<bool> {
+        let items = self.items;
+        if is_alone || !*self.is_very_large.get_or_insert_with(|| has_message_of(items, VERY_LARGE)) {
+            return None;
+        }
+        let (count, number) = handler.take_templates(range.len())?;
+        if count == 0 || !client.outbox.is_open() {
+            return Some(false);
+        }
+
+        let (format, mut block) = (client.format(), Block::default());
+        for n in range.take(count) {
+            let template = self.templates.entry((format, number, n)).or_insert_with(|| {
+                let mut encoded = Vec::new();
+                (format.message)(&self.head.message(n, &items[n], format), number, &mut encoded);
+                self.batch.worked(encoded.len());
+                encoded.into_boxed_slice().into()
+            });
+            let rest = template.slice(handler.rewrite_head(template, block.out())..);
+            if rest.len() < SHARE_FROM {
+                block.out().extend_from_slice(&rest);
+            } else {
+                let at = block.out().len();
+                block.insert(at, rest);
+            }
+        }
+        self.batch.worked(block.out().len());
+        Some(self.batch.deliver(client, &Encoded::new(block), count as u64))
+    }
+
     /// Queues some of the messages to a member, unless its handler does. `is_alone` says that the next member is unlikely to
     /// want the same bytes. Returns whether it got any.
     fn deliver_to(&mut self, member: &Member, mut range: Range<usize>, is_alone: bool) -> bool {
@@ -237,6 +289,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
         if let Some(handler) = &member.handler {
             let publisher = self.publisher.client.map(|publisher| publisher.key);
             self.batch.worked(PASSED_OVER);
+            if let Some(is_queued) = self.deliver_templates(client, &**handler, range.clone(), is_alone) {
+                return is_queued;
+            }
             match handler.take(&mut range.clone().map(message), publisher, self.batch) {
                 Take::First(0, _) => return false,
                 Take::First(count, own) => (range.end, number) = (range.end.min(range.start + count), own),
@@ -285,9 +340,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             self.receivers += u64::from(queued);
         }
         let (items, mut filtered) = (self.items, Vec::new());
-        let is_large = |item: &Item<'_>| item.payload.raw().len() + item.headers.map_or(0, str::len) >= LARGE;
         for &Lane { format, number, ref clients } in subscribers.lanes() {
-            if number != 0 && format.filter.is_some() && items.iter().any(is_large) {
+            if number != 0 && format.filter.is_some() && has_message_of(items, LARGE) {
                 let clients = clients.values().filter(|client| !self.is_left_out(client) && first(client));
                 filtered.extend(clients.map(|client| (format, number, client)));
                 continue;

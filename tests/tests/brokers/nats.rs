@@ -61,3 +61,18 @@ fn a_flush_waits_for_kept_channels() {
     hub.kill();
     assert_eq!(start().client(Encoding::Text).ask("history b").rows().len(), 50);
 }
+
+#[test]
+fn each_subscription_gets_a_very_large_message_under_its_own_id() {
+    let hub = Hub::with(PORTS);
+    let (mut subscriber, mut publisher) = (Nats::to(&hub, ""), Nats::to(&hub, ""));
+    subscriber.say("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
+    let payload = "x".repeat(50_000);
+    publisher.say(&format!("PUB wide answers 50000|{payload}|PUB wide 2|hi"));
+
+    let received = subscriber.say("PONG");
+    for sid in ["7", "word", "8", "9", "10"] {
+        assert_eq!(received.matches(&format!("MSG wide {sid} answers 50000|{payload}|")).count(), 1, "{sid}");
+        assert_eq!(received.contains(&format!("MSG wide {sid} 2|hi")), sid != "10", "{sid}");
+    }
+}

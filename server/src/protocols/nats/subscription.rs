@@ -103,6 +103,19 @@ impl Handler for Sub {
         Take::Queued
     }
 
+    fn take_templates(&self, count: usize) -> Option<(usize, u64)> {
+        Some((self.admit(count), u64::from(self.takes_headers)))
+    }
+
+    /// Replaces the subscription id, the third word of `MSG` and `HMSG`.
+    fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
+        let mut spaces = memchr::memchr_iter(b' ', template).skip(1);
+        let (before, after) = spaces.next().zip(spaces.next()).expect("a message has four words or more");
+        out.extend_from_slice(&template[..=before]);
+        out.extend_from_slice(self.sid.as_bytes());
+        after
+    }
+
     fn wants_more(&self) -> bool {
         self.count.load(Ordering::Relaxed) < self.most.load(Ordering::Relaxed)
     }
