@@ -90,14 +90,16 @@ fn help_shows_two_word_aliases() {
 fn both_terminals_accept_two_word_aliases() {
     for mode in [Some("--plain"), None] {
         let hub = Hub::with(["--name", "alpha"]);
-        let terminal =
-            Terminal::builder().hub(&hub).args(["--name", "bob", "--join", "ops"]).args(mode).start();
+        // The terminal joins nothing: the switch to a channel's window would hide earlier replies.
+        let mut subscriber = hub.client(Encoding::Text);
+        subscriber.ask("subscribe ops").ok();
+        let terminal = Terminal::builder().hub(&hub).args(["--name", "bob"]).args(mode).start();
         terminal.sees("alpha");
         terminal.enters("/set name ann");
         terminal.enters("/set welcome back at two");
         for (line, expected) in [
             ("/whois ann", "welcome: back at two"),
-            ("/list clients", "1 client"),
+            ("/list clients", "2 clients"),
             ("/list servers", "alpha alive"),
             ("/list channels", "ops subscribers=1"),
             ("/get colour", "expected get name"),
