@@ -130,7 +130,8 @@ fn everything_together_stays_within_the_total_and_is_free_again() {
     let before = hub.stat("memory_bytes");
     let canary = Canary::start(&hub);
     let (mut all, mut refusals) = (Vec::new(), 0);
-    for round in 0..3 {
+    // The second round starts with the memory already full.
+    for round in 0..2 {
         for (name, hog) in hogs {
             let (clients, refused) = hog(&hub, round);
             all.extend(clients);
