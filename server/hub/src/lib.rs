@@ -48,7 +48,7 @@ pub use client_manager::{new_name, ClientManager, UNNAMED};
 pub use counters::{Counters, BOUNDS_US};
 pub use feed::{Feed, Key};
 pub use format::Format;
-pub use history::{History, Past, Record, Since};
+pub use history::{History, Keep, Past, Record, Since};
 pub use kept::Creator;
 pub use log_limit::LogLimit;
 pub use message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};

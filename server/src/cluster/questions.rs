@@ -3,7 +3,7 @@
 //! answer. [`crate::operations`] asks, [`super::answers`] answers.
 
 use super::groups;
-use super::lists::{self, Listing};
+use super::lists::{self, Listing, Merge};
 use super::schedules;
 use crate::access::{Access, View};
 use crate::services::{Finish, Finished, LookUp, Services};
@@ -234,6 +234,9 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
                 look_up,
                 Box::new(move |from| {
                     from.answers.iter().flatten().for_each(|answer| lists::merge(&mut here, answer));
+                    if let Some(here) = &mut here {
+                        here.apply_retention(from.hub);
+                    }
                     to_json(&here).map(Finished::Answer)
                 }),
             )))

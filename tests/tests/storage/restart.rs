@@ -7,6 +7,7 @@ on_every_store!(
     a_stopped_server_remembers_everything,
     a_killed_server_remembers_what_is_older_than_a_moment,
     a_visitor_after_a_restart_does_not_end_a_channel,
+    retention_covers_saved_and_unsaved_messages_together,
 );
 
 /// The texts of a channel's history.
@@ -72,4 +73,28 @@ fn a_visitor_after_a_restart_does_not_end_a_channel(disk: &Disk) {
     eve.ask("unsubscribe ops").ok();
     assert_eq!(data(&mut eve, "ops"), ["hello"]);
     assert_eq!(eve.ask("channels").json()["channels"][0]["messages"], 1);
+}
+
+fn retention_covers_saved_and_unsaved_messages_together(disk: &Disk) {
+    let start = || disk.hub().args(["--history-messages", "10", "--history-bytes", "5000"]).start();
+    let large = |n: u32| format!("{n:01400}");
+
+    let mut hub = start();
+    let mut bob = hub.named(Encoding::Json, "bob");
+    for n in 1..=10 {
+        bob.ask(&format!("publish many {n}")).ok();
+        bob.ask(&format!("publish large {}", large(n))).ok();
+    }
+    hub.terminate();
+    assert!(hub.wait_end().success());
+
+    // The database holds a full history of each channel, and each new message is in memory first.
+    let hub = start();
+    let mut bob = hub.named(Encoding::Json, "bob");
+    for n in 11..=15 {
+        bob.ask(&format!("publish many {n}")).ok();
+        assert_eq!(data(&mut bob, "many"), (n - 9..=n).map(|n| n.to_string()).collect::<Vec<_>>());
+        bob.ask(&format!("publish large {}", large(n))).ok();
+        assert_eq!(data(&mut bob, "large"), (n - 2..=n).map(large).collect::<Vec<_>>());
+    }
 }
