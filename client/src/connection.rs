@@ -283,32 +283,21 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
         return None;
     }
     let (mut effects, mut needs_login) = (Effects::default(), false);
-    let has_revocation = incoming.iter().any(is_revocation);
-    let mut handle = |effects: &mut Effects| {
+    // The reader of a stream that ends here may subscribe again at once, so the `unsubscribe` is queued under the same lock.
+    shared.out.send_now(|bytes| {
         let mut session = shared.session.lock();
         for one in incoming.drain(..) {
             if needs_fallback_login(&one, &session, &shared.options) {
                 needs_login = true;
                 break;
             }
-            session.handle(one, effects);
+            session.handle(one, &mut effects);
         }
         if effects.restored {
             session.reconnected();
         }
-    };
-    if has_revocation {
-        // The reader of an ended stream may subscribe again at once. That must come after the `unsubscribe` of the old one.
-        shared.out.send_now(|bytes| {
-            handle(&mut effects);
-            bytes.append(&mut effects.lines);
-        });
-    } else {
-        handle(&mut effects);
-    }
-    if !effects.lines.is_empty() {
-        shared.out.send_now(|bytes| bytes.extend_from_slice(&effects.lines));
-    }
+        bytes.append(&mut effects.lines);
+    });
     if effects.restored {
         shared.out.open();
     }
@@ -328,16 +317,12 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     Some(End { why, revocation, retry_ms, elsewhere })
 }
 
-fn is_revocation(incoming: &Incoming) -> bool {
-    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
-}
-
 /// Whether a hub that was open has revoked a right, which reconnecting with the fallback token restores.
 fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
     let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs) else {
         return false;
     };
-    is_revocation(incoming)
+    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
         && options.reconnect
         && !session.hello().restricted
         && session.hello().account.is_none()

@@ -180,9 +180,12 @@ impl Outgoing {
     pub(crate) fn send_now(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         if matches!(state.gate, Gate::Restoring | Gate::Open) {
+            let queued = state.bytes.len();
             write(&mut state.bytes);
-            drop(state);
-            self.work.notify(1);
+            if state.bytes.len() > queued {
+                drop(state);
+                self.work.notify(1);
+            }
         } else {
             write(&mut Vec::new());
         }
