@@ -4,7 +4,7 @@ use super::slow::Slow;
 use crate::access::matches_password;
 use crate::access::throttle::{Attempt, Throttle};
 use crate::logging::audit;
-use crate::services::pool::Pool;
+use crate::services::pool::{Pool, Priority};
 use hubbub_hub::Client;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
@@ -22,12 +22,19 @@ const MAX_INPUT: usize = 2048;
 pub(super) type Verification = Slow<Result<(), Refusal>>;
 
 /// The password verifier of one server.
-#[derive(Default)]
 pub struct Passwords {
     throttle: Arc<Mutex<Throttle>>,
     pool: Pool,
     /// A single thread for attempts on accounts that are under a distributed attack.
     tarpit: Pool,
+}
+
+impl Default for Passwords {
+    fn default() -> Self {
+        // At low priority, logins time out on a busy machine. By default there is a thread less than there are cores.
+        let pool = Pool::new(Priority::Normal);
+        Passwords { throttle: Arc::default(), pool, tarpit: Pool::new(Priority::Low) }
+    }
 }
 
 impl Passwords {

@@ -1,4 +1,4 @@
-//! The worker pool for slow requests: a few threads with low priority, so that heavy work never delays a socket.
+//! The worker pool for slow requests: a few threads, by default with low priority, so that heavy work never delays a socket.
 //! Its queue is bounded, and callers take turns, however much each has asked for.
 //!
 //! The threads know nothing of the hub and take none of its locks. A channel carries each outcome to a task of the
@@ -12,12 +12,21 @@ use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
-/// The priority of the threads. A thread that serves sockets gets nine times their share. At the lowest priority
+/// The niceness of [`Priority::Low`]. A thread that serves sockets gets nine times their share. At the lowest priority
 /// (19), work was not done in time on a machine with other busy programs.
 const NICENESS: i32 = 10;
 /// Outcomes that wait to be sent; when there are more, the workers wait. A guess: each may be as long as the
 /// longest reply.
 const MAX_OUTCOMES: usize = 16;
+
+/// The scheduling priority of a pool's threads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// For work that may take seconds. On a busy machine it gets a tenth of a normal thread's CPU time.
+    Low,
+    /// For short work that clients await with a timeout.
+    Normal,
+}
 
 /// The result of a request.
 pub struct Outcome {
@@ -55,6 +64,7 @@ pub struct Pool {
 }
 
 struct Shared {
+    priority: Priority,
     queue: Mutex<Queue>,
     more: Condvar,
     outcomes: async_channel::Sender<Outcome>,
@@ -80,16 +90,21 @@ struct Queue {
 }
 
 impl Default for Pool {
-    /// A pool with one thread.
+    /// Creates a pool with one thread of low priority.
     fn default() -> Self {
-        let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
-        let queue = Queue { max_threads: 1, ..Queue::default() };
-        let shared = Shared { queue: Mutex::new(queue), more: Condvar::new(), outcomes: sender };
-        Pool { shared: Arc::new(shared), outcomes }
+        Pool::new(Priority::Low)
     }
 }
 
 impl Pool {
+    /// Creates a pool with one thread.
+    pub fn new(priority: Priority) -> Self {
+        let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
+        let queue = Queue { max_threads: 1, ..Queue::default() };
+        let shared = Shared { priority, queue: Mutex::new(queue), more: Condvar::new(), outcomes: sender };
+        Pool { shared: Arc::new(shared), outcomes }
+    }
+
     /// Sets how many threads there may be.
     pub fn set_max_threads(&self, threads: usize) {
         self.shared.queue.lock().max_threads = threads.max(1);
@@ -156,9 +171,11 @@ pub fn guarded(work: impl FnOnce() -> Result<String, Refusal>) -> Result<String,
 
 impl Shared {
     fn work(&self) {
-        // On Linux this sets the priority of this thread only.
-        if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-            log::debug!(error:%; "cannot lower the priority of a worker thread");
+        if self.priority == Priority::Low {
+            // On Linux this sets the priority of this thread only.
+            if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
+                log::debug!(error:%; "cannot lower the priority of a worker thread");
+            }
         }
         while let Some((place, Job { work, cancelled })) = self.next() {
             let answer = guarded(|| work(&cancelled));
