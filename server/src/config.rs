@@ -37,6 +37,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use values::{bytes, count, duration, one_of, seconds, show_bytes, show_duration, Parsed};
 
+/// The default of `--peer-timeout`. A guess: a hundred round trips between machines, and still a wait that people accept.
+pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// File descriptors reserved from clients: for listeners, the log, files and the runtime. Protocol.
 pub const SPARE_DESCRIPTORS: u64 = 64;
 /// The most clients ever expected. Stands in if the system has no limit. A guess.
@@ -117,6 +120,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// The longest time that a drain may take.
     pub drain_deadline: Duration,
+    /// How long a command waits for the answers of other servers.
+    pub peer_timeout: Duration,
     /// The options that were set by a flag, the environment or the file.
     pub explicit: Vec<&'static str>,
 }
@@ -288,6 +293,8 @@ impl Stage {
         };
         let drain = duration(Duration::ZERO..=Duration::from_secs(3600));
         let drain_deadline = self.take("drain-deadline", Duration::from_secs(5), drain, show_duration);
+        let timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
+        let peer_timeout = self.take("peer-timeout", DEFAULT_PEER_TIMEOUT, timeout, show_duration);
 
         if beyond(listen.value) && !insecure && tls.is_none() {
             self.refuse(
@@ -325,6 +332,7 @@ impl Stage {
             log_level,
             log_format,
             drain_deadline,
+            peer_timeout,
             explicit: self.raw.values.keys().copied().collect(),
         }
     }

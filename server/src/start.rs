@@ -135,7 +135,9 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let mut access = Access::new(token, anonymous);
     access.allow_shutdown = config.allow_shutdown;
     access.allowance = config.allowance;
-    let cluster = Arc::new(ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into()));
+    let mut cluster = ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
+    cluster.peer_timeout = config.peer_timeout;
+    let cluster = Arc::new(cluster);
     cluster.serves_at(client_addr, Some(peer_port.addr));
     let serving = Serving {
         pid: std::process::id(),

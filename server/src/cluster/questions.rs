@@ -20,14 +20,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the others have to answer. A guess: a hundred round trips between machines, and still a wait that
-/// people accept.
-const DEADLINE: Duration = Duration::from_secs(1);
 /// How long a disk may take. A guess: a disk that is very busy.
 pub const DISK_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a new subscription waits until the others know about it. A guess: a server that has not answered
-/// by then will know a little later.
-const SYNC_DEADLINE: Duration = Duration::from_millis(250);
 
 /// A question to another server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -187,12 +181,13 @@ impl Question {
         }
     }
 
-    /// How long the others have to answer.
-    pub fn deadline(&self) -> Duration {
+    /// Returns how long the other servers have to answer, given this server's `--peer-timeout`.
+    pub fn deadline(&self, peer_timeout: Duration) -> Duration {
         match self {
-            Question::Sync => SYNC_DEADLINE,
-            Question::After { .. } | Question::Cancel { .. } => DISK_DEADLINE,
-            _ => DEADLINE,
+            // A late confirmation is followed by a gap notice, so a subscription need not wait as long as a list.
+            Question::Sync => peer_timeout / 4,
+            Question::After { .. } | Question::Cancel { .. } => peer_timeout.max(DISK_DEADLINE),
+            _ => peer_timeout,
         }
     }
 }

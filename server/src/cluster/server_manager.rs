@@ -7,6 +7,7 @@ use super::membership::{State, Traffic};
 use super::peers::Peers;
 use super::Peer;
 use crate::access::Access;
+use crate::config::DEFAULT_PEER_TIMEOUT;
 use crate::net::tls::Tls;
 use crate::services::{Asked, RemoteServer, Services};
 use hubbub_hub::{seconds, Batch, Client, Hub, Now, Observer, Owner};
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use uuid::Uuid;
 
 /// What gossip says about another server.
@@ -45,6 +47,8 @@ pub struct ServerManager {
     pub access: Arc<Access>,
     /// The linked servers.
     pub peers: Peers,
+    /// How long a command waits for the answers of other servers (`--peer-timeout`).
+    pub peer_timeout: Duration,
     /// How clients connect to this server over TLS, if they may.
     pub tls: OnceLock<Arc<Tls>>,
     addrs: Mutex<Addrs>,
@@ -74,6 +78,7 @@ impl ServerManager {
             started,
             peers: Peers::new(services, access.clone(), started),
             access,
+            peer_timeout: DEFAULT_PEER_TIMEOUT,
             tls: OnceLock::new(),
             addrs: Mutex::default(),
             seen: Mutex::default(),

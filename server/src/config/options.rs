@@ -184,6 +184,9 @@ options! {
          seconds) and have long answers; if too low, legitimate requests are refused";
     "drain-deadline" "DURATION" ["5s"]
         "How long a stopping server waits until its clients have received everything queued for them";
+    "peer-timeout" "DURATION" ["1s"]
+        "How long a command waits for the answers of other servers; a new subscription waits a quarter of it. Raise it \
+         if a round trip between servers can take longer than 250 ms";
 }
 
 const ABOUT: &str = "The Hubbub server: clients publish and subscribe to channels over one port. Without a \

@@ -163,6 +163,7 @@ fn every_option_reports_errors_from_each_source() {
         ("max-factor-bits", "65"),
         ("max-fibonacci", "10000001"),
         ("drain-deadline", "2h"),
+        ("peer-timeout", "0s"),
     ];
     assert_eq!(wrong.len(), options::OPTIONS.len());
     let dir = tempfile::tempdir().unwrap();

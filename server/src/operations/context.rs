@@ -302,7 +302,9 @@ pub fn ask(
     }
     let text = serde_json::to_string(question).map_err(|e| Refusal::new(Code::Internal, e.to_string()))?;
     let is_for_database = to.servers.is_empty() && asker.server.hub.channels.order.origin().is_some();
-    reply_later(asker, &text, to, if is_for_database { DISK_DEADLINE } else { question.deadline() }, finish)
+    let within =
+        if is_for_database { DISK_DEADLINE } else { question.deadline(asker.server.cluster.peer_timeout) };
+    reply_later(asker, &text, to, within, finish)
 }
 
 /// Asks this server's disk alone, and builds the reply from its answer. Call it only if there is a database.

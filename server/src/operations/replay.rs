@@ -289,7 +289,8 @@ impl Replay {
             *found.lock() = Some((page, missing));
             Ok(Finished::GoesOn)
         };
-        let (within, reply_to) = (question.deadline(), ReplyTo::Client(client.clone(), None));
+        let within = question.deadline(server.cluster.peer_timeout);
+        let reply_to = ReplyTo::Client(client.clone(), None);
         let new = NewQuestion { question: &text, to, within, reply_to, finish: Box::new(finish) };
         server.services.ask(&server.hub, new, batch);
         Some(())
