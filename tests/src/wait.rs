@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// The default limit of every wait. It is far longer than anything takes on a busy machine, so only a bug reaches
-/// it.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// it. It is shorter than the hub's idle timeouts of 60 s, which must not end a wait in place of the expected event.
+pub const PATIENCE: Duration = Duration::from_secs(45);
 
 thread_local! {
     static LIMIT: Cell<Duration> = const { Cell::new(PATIENCE) };
@@ -19,7 +19,7 @@ pub fn patience() -> Duration {
 
 /// Raises [`patience`] on this thread, for a test that waits for many seconds of the hub's CPU time.
 pub fn allow_long_operations() {
-    LIMIT.set(15 * PATIENCE);
+    LIMIT.set(7 * PATIENCE);
 }
 
 /// Waits until the closure returns a value. Panics at the default limit, and names what it waited for.
