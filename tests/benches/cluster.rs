@@ -249,7 +249,8 @@ impl Room {
         let mut room = Room { seats: BTreeMap::new(), tell, heard, run_dir };
         let starting: Vec<_> = (0..size)
             .map(|seat| {
-                let builder = hub::builder().name(&name(seat)).run_dir(room.run_dir.path());
+                let builder =
+                    hub::builder().default_peer_timeout().name(&name(seat)).run_dir(room.run_dir.path());
                 std::thread::spawn(move || builder.try_start())
             })
             .collect();
@@ -262,7 +263,7 @@ impl Room {
 
     /// Starts one more.
     fn add(&mut self, seat: usize) -> Result<()> {
-        let builder = hub::builder().name(&name(seat)).run_dir(self.run_dir.path());
+        let builder = hub::builder().default_peer_timeout().name(&name(seat)).run_dir(self.run_dir.path());
         self.take_in(seat, builder.try_start().map_err(anyhow::Error::msg)?)
     }
 

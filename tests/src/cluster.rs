@@ -37,7 +37,14 @@ impl Cluster {
         cluster
     }
 
-    /// The same with more settings for each server. `more` gets the server's number, and is called again at every
+    /// Like [`Cluster::joined`], with the default `--peer-timeout`, for a test that suspends a server.
+    pub fn with_default_peer_timeout(count: usize) -> Cluster {
+        let cluster = Cluster::with(count, |_, builder| builder.default_peer_timeout());
+        cluster.wait_joined();
+        cluster
+    }
+
+    /// Like [`Cluster::start`], with more settings for each server. `more` gets the server's number, and is called again at every
     /// restart.
     pub fn with(count: usize, more: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static) -> Cluster {
         assert!(count <= NAMES.len(), "there are names for {}", NAMES.len());

@@ -22,6 +22,7 @@ pub struct Builder {
     data_dir: Option<PathBuf>,
     run_dir: Option<PathBuf>,
     within: Vec<String>,
+    peer_timeout: Option<&'static str>,
     dir: tempfile::TempDir,
 }
 
@@ -48,6 +49,8 @@ pub fn builder() -> Builder {
         data_dir: None,
         run_dir: None,
         within: Vec::new(),
+        // With the default, a server that is descheduled for 250 ms causes gap notices.
+        peer_timeout: Some("12s"),
         dir,
     }
 }
@@ -74,6 +77,12 @@ impl Builder {
     /// Listens for other servers on this address instead of a free port.
     pub fn peer_listen(mut self, addr: impl ToString) -> Self {
         self.peer_listen = addr.to_string();
+        self
+    }
+
+    /// Leaves `--peer-timeout` at its default, for a test in which a server does not answer.
+    pub fn default_peer_timeout(mut self) -> Self {
+        self.peer_timeout = None;
         self
     }
 
@@ -143,6 +152,9 @@ impl Builder {
         let mut command = self.command();
         command.arg("--listen").arg(&self.listen).arg("--peer-listen").arg(&self.peer_listen);
         command.arg("--run-dir").arg(&run_dir);
+        if let Some(timeout) = self.peer_timeout {
+            command.env("HUBBUB_PEER_TIMEOUT", timeout);
+        }
         command.arg("--data-dir").arg(&data_dir).arg("--ready-file").arg(&ready_file).args(&self.args);
         let mut child = command.spawn().unwrap_or_else(|e| panic!("starting hubbubd: {e}"));
         let ready = wait::within(wait::PATIENCE, || {

@@ -102,6 +102,7 @@ impl Network {
             .expect("its mode can be set");
         builder
             .within(["ip", "netns", "exec", space])
+            .default_peer_timeout()
             .listen(format!("{addr}:7411"))
             .peer_listen(format!("{addr}:{PEER_PORT}"))
             .args(["--insecure", "--cluster-secret-file", &secret.display().to_string()])

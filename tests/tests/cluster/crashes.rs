@@ -111,7 +111,7 @@ fn a_killed_server_is_missed_once_and_its_clients_are_back_elsewhere() {
 
 /// Stops the last of three servers for a while, and lets it go on.
 fn a_server_hangs(time: Duration, is_lost: bool) {
-    let cluster = Cluster::joined(3);
+    let cluster = Cluster::with_default_peer_timeout(3);
     let names = ["ann", "bob", "carl"];
     let mut clients: Vec<Client> = (0..3).map(|at| cluster.named(at, Encoding::Json, names[at])).collect();
     let mut heard: Vec<Heard> = Vec::new();

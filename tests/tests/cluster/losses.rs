@@ -66,7 +66,7 @@ fn a_server_that_starts_without_reaching_another_one_declares_what_is_missing() 
 
 #[test]
 fn a_subscription_that_a_silent_server_did_not_confirm_is_told_of_the_gap() {
-    let cluster = Cluster::joined(2);
+    let cluster = Cluster::with_default_peer_timeout(2);
     let mut client = cluster.client(0, Encoding::Json);
     cluster.stop(1);
     // Longer than the pause between heartbeats, and not so long that the link is replaced.
@@ -79,6 +79,27 @@ fn a_subscription_that_a_silent_server_did_not_confirm_is_told_of_the_gap() {
     client.ask("subscribe another").ok();
     cluster.client(1, Encoding::Json).ask("publish another hello").ok();
     assert_eq!(client.event().json["data"], "hello", "confirmed, so there is no notice");
+}
+
+#[test]
+fn a_subscription_waits_longer_with_a_longer_peer_timeout() {
+    let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "20s"]));
+    cluster.wait_joined();
+    let mut client = cluster.client(0, Encoding::Json);
+    cluster.stop(1);
+    client.say("subscribe room");
+    // Twice the default wait.
+    std::thread::sleep(Duration::from_millis(500));
+    cluster.cont(1);
+    client.reply("subscribe room").ok();
+
+    // A gap notice would follow the next heartbeat.
+    let mut publisher = cluster.client(1, Encoding::Json);
+    for n in 0..15 {
+        publisher.ask(&format!("publish room {n}")).ok();
+        assert_eq!(*client.event().get("data"), n.to_string());
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]

@@ -6,7 +6,6 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{json, Value};
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::{Duration, Instant};
 
 #[test]
 fn a_message_reaches_plain_wild_and_group_subscribers_on_every_server() {
@@ -221,27 +220,18 @@ fn what_is_published_anywhere_after_the_answer_to_subscribe_is_received() {
     let cluster = Cluster::joined(3);
     let mut publishers = [cluster.client(1, Encoding::Json), cluster.client(2, Encoding::Json)];
     let mut subscribers = [cluster.client(0, Encoding::Json), cluster.client(0, Encoding::Text)];
-    let (mut rounds, mut checked) = (0..10 * ROUNDS, 0);
-    while checked < ROUNDS {
-        let n = rounds.next().expect("enough subscriptions are confirmed in time");
+    for n in 0..ROUNDS {
         let subscriber = &mut subscribers[n % 2];
         let (channel, pattern) =
             (format!("r{n}.x"), if n % 3 == 0 { format!("r{n}.*") } else { format!("r{n}.x") });
         let group = if n % 5 == 0 { " group=g" } else { "" };
-        let asked = Instant::now();
         subscriber.ask(&format!("subscribe {pattern}{group}")).ok();
-        // On a busy machine, the others may need longer than the hub waits. A notice follows then.
-        if asked.elapsed() < Duration::from_millis(250) {
-            checked += 1;
-            for publisher in &mut publishers {
-                let said = publisher.ask(&format!("publish {channel} {n}"));
-                assert_eq!(said.json()["subscribers"], 1, "round {n}: {pattern}{group}");
-            }
-            for _ in 0..2 {
-                let mut lines = std::iter::repeat_with(|| subscriber.line());
-                let line = lines.find(|line| !line.starts_with("* "));
-                assert!(line.is_some_and(|line| line.starts_with(&format!("[{channel}]"))));
-            }
+        for publisher in &mut publishers {
+            let said = publisher.ask(&format!("publish {channel} {n}"));
+            assert_eq!(said.json()["subscribers"], 1, "round {n}: {pattern}{group}");
+        }
+        for _ in 0..2 {
+            assert!(subscriber.line().starts_with(&format!("[{channel}]")));
         }
         subscriber.ask(&format!("unsubscribe {pattern}")).ok();
     }

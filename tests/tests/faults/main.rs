@@ -53,7 +53,7 @@ fn promises_hold_while_servers_fail() {
             let own = builder.dir().join("run");
             network.place(at, builder).run_dir(&own).args(network.joins())
         }
-        None => builder,
+        None => builder.default_peer_timeout(),
     });
     cluster.wait_joined();
 
