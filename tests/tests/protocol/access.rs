@@ -327,7 +327,12 @@ fn a_user_may_send_so_much_a_second() {
     let refused = refused.expect("a hundred messages at once, and no more");
     assert_eq!(refused["code"], "rate-limited");
     assert!((1..=1_000).contains(&refused["retry_ms"].as_u64().unwrap()), "{refused}");
-    assert_eq!(hub.client(Encoding::Text).ask("request echo hi").code(), "rate-limited", "the same address");
+
+    // The bucket refills meanwhile, but one of its own would allow a hundred.
+    let mut other = hub.client(Encoding::Text);
+    let is_limited =
+        (0..99).any(|_| other.ask("request echo hi").lines()[0].starts_with("error rate-limited"));
+    assert!(is_limited, "clients of one address share the limit");
 }
 
 #[test]
