@@ -54,7 +54,7 @@ fn a_publisher_whose_hub_stays_away_tells_how_far_it_got() {
     let hub = hub::builder().start();
     let mut reader = hub.client(Encoding::Json);
     reader.ask("subscribe ops").ok();
-    let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--timeout", "500ms"]);
+    let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--timeout", "2s"]);
     let mut stdin = program.stdin();
     writeln!(stdin, "one").unwrap();
     reader.event();
