@@ -57,6 +57,17 @@ fn a_killed_server_costs_neither_the_draft_nor_the_conversation() {
     bob.sees("what was written is lost");
 }
 
+/// Waits until the status line counts more than `seconds` without a connection, and returns its count.
+#[track_caller]
+fn offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
+    terminal.waits(&format!("more than {seconds} s without a connection"), |screen| {
+        let status = status(screen);
+        let (_, rest) = status.split_once("no connection for ")?;
+        let (count, _) = rest.split_once(" s, trying again")?;
+        count.parse::<u64>().ok().filter(|count| *count > seconds)
+    })
+}
+
 #[test]
 fn without_any_server_seconds_are_counted_and_typing_goes_on() {
     let data = tempfile::tempdir().unwrap();
@@ -65,11 +76,11 @@ fn without_any_server_seconds_are_counted_and_typing_goes_on() {
     listened(&hub, "ops", 1);
     status_has(&bob, "· connected");
     let (addr, _) = hub.kill();
-    status_has(&bob, "no connection for 1 s, trying again");
+    let seconds = offline_longer_than(&bob, 0);
     bob.input_is("!");
     bob.types("typed in the dark");
     bob.input_is("! typed in the dark");
-    status_has(&bob, "no connection for 2 s, trying again");
+    offline_longer_than(&bob, seconds);
     let hub = hub::builder().name("alpha").data_dir(data.path()).listen(addr).start();
     status_has(&bob, "· connected");
     bob.sees("* │ connected again to alpha as bob");

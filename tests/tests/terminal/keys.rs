@@ -49,6 +49,8 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.types("/whois mal");
     bob.presses("tab");
     bob.input_is("› /whois mallory");
+    // The popup opens if the name was known before the client list arrived. The first Enter then only closes it.
+    bob.presses("enter");
     bob.presses("enter");
     bob.sees("name: mallory");
     bob.types("/call fib");
@@ -189,7 +191,8 @@ fn a_search_goes_from_match_to_match() {
         eve.ask(&format!("publish ops {word}")).ok();
         says(&mut eve, "ops", "hay", 40);
     }
-    bob.sees("hay 39");
+    eve.ask("publish ops the last message").ok();
+    bob.sees("the last message");
     bob.types("a draft");
     bob.presses("ctrl-f");
     bob.sees("search:");
@@ -204,7 +207,7 @@ fn a_search_goes_from_match_to_match() {
     bob.presses("escape");
     bob.input_is("› a draft");
     bob.presses("end");
-    bob.sees("hay 39");
+    bob.sees("the last message");
 }
 
 #[test]

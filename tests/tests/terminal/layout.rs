@@ -111,7 +111,9 @@ fn a_new_size_keeps_the_draft_the_cursor_and_the_place() {
     bob.types("a draft that is longer than what a small screen has room for in one of its lines");
     (0..20).for_each(|_| bob.presses("left"));
     bob.presses("page-up");
+    let after_one_page = bob.sees("newer messages, press End");
     bob.presses("page-up");
+    bob.sees_not(&after_one_page);
     bob.sees("newer messages, press End");
     status_has(&bob, " ms · connected");
     bob.sees("1 person");
@@ -120,7 +122,7 @@ fn a_new_size_keeps_the_draft_the_cursor_and_the_place() {
         let lines: Vec<String> = (0..24).filter(|row| *row != 22).map(|row| line(screen, row)).collect();
         (lines, screen.cursor_position())
     };
-    let before = bob.look(shot);
+    let before = bob.waits("a complete frame", |screen| Some(shot(screen)));
     for (rows, columns) in [(10, 40), (50, 160), (3, 20), (24, 64)] {
         bob.resize(rows, columns);
         bob.waits("the cursor in the draft", |screen| {
