@@ -10,7 +10,8 @@ const LINES: usize = 100_000;
 
 #[test]
 fn all_see_all_of_it_in_order() {
-    let hub = Hub::start();
+    // The queue holds the whole stream, so that a descheduled reader is not closed as a slow consumer.
+    let hub = Hub::with(["--max-queue", "64MiB"]);
     let mut text = hub.socket();
     text.send("subscribe ops\n");
     assert_eq!(text.must_line(), "ok subscribed to ops");

@@ -11,6 +11,10 @@ fn run(args: &[&str]) -> Finished {
     Program::start(command).finish()
 }
 
+/// The `--timeout` of commands that retry a refused connection. It also limits each attempt, and an attempt that
+/// times out exits with 4 instead of 3. The backoff gives up after 700 ms.
+const RETRY_TIMEOUT: &str = "1500ms";
+
 const SUBCOMMANDS: &[&str] = &[
     "pub",
     "sub",
@@ -141,8 +145,8 @@ fn no_connection_is_3_and_names_the_address() {
     let free = nobody.addr().to_string();
     for args in [
         &["ping"][..],
-        &["pub", "ops", "x", "--timeout", "200ms"],
-        &["msg", "bob", "x", "--timeout", "200ms"],
+        &["pub", "ops", "x", "--timeout", RETRY_TIMEOUT],
+        &["msg", "bob", "x", "--timeout", RETRY_TIMEOUT],
         &["sub", "ops"],
         &["clients"],
         &["serve", "x", "--exec", "true"],
@@ -235,7 +239,7 @@ fn a_full_server_and_a_missing_one_are_told_apart() {
         .failed(1)
         .starts_with("hubbub: too-many: this server has room"));
     let nobody = Nobody::hold();
-    let finished = run(&["--server", &nobody.addr().to_string(), "pub", "ops", "hi", "-t", "200ms"]);
+    let finished = run(&["--server", &nobody.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
     assert!(
         finished.failed(3).contains("Connection refused") && finished.stderr.contains("; "),
         "{finished:?}"
