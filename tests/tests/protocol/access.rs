@@ -356,11 +356,13 @@ fn ten_thousand_wrong_passwords_disturb_nobody() {
     hub.operator().ask("account add ann horse battery staple").ok();
     let mut guesser = hub.client(Encoding::Json);
     let guess = json!({"op": "login", "name": "ann", "password": "wrong password"});
-    for _ in 0..10 {
+    // The first backoff lasts one second, so a later guess may be verified again.
+    let is_throttled = (0..11).any(|_| {
         let code = guesser.ask_object(guess.clone()).code();
         assert!(["not-allowed", "rate-limited"].contains(&code), "{code}");
-    }
-    assert_eq!(guesser.ask_object(guess).code(), "rate-limited");
+        code == "rate-limited"
+    });
+    assert!(is_throttled, "eleven wrong passwords were verified");
     // Tokens are not guessed, so they always count.
     logged_in(&hub, Encoding::Json, "ann").ask("ping").ok();
 }

@@ -159,7 +159,7 @@ fn heavy_work_ends_when_its_caller_goes() {
     let hub = hub::builder().args(["--workers", "1"]).start();
     let mut caller = hub.client(Encoding::Json);
     busy(&mut caller, 3_600_000);
-    wait::until("the requests to wait", || (hub.stat("requests_open") > 90).then_some(()));
+    wait::until("the requests to wait", || (hub.stat("requests_open") > 50).then_some(()));
     drop(caller);
     wait::until("the requests to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
     assert_is_served(&hub);

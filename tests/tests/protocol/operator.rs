@@ -98,12 +98,13 @@ fn what_was_acknowledged_before_a_drain_is_delivered() {
     let mut writer = hub.client(Encoding::Json);
     let mut operator = hub.operator();
     let load = "x".repeat(500);
-    let mut acknowledged = 0;
     for n in 0..3_000 {
         writer.say(&format!("publish ops {n} {load}"));
     }
+    // The drain uses another connection, and could overtake all publishes.
+    let mut acknowledged = u64::from(reply_or_end(&mut writer).unwrap());
     operator.say("drain");
-    // Nobody has read yet: what fits neither socket nor pipe waits in the hub.
+    // The subscriber has not read yet: what does not fit into its socket waits in the hub.
     while let Some(reply) = reply_or_end(&mut writer) {
         acknowledged += u64::from(reply);
     }
