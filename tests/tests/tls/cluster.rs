@@ -3,7 +3,8 @@
 use crate::fingerprint;
 use futures::executor::{block_on, block_on_stream};
 use hubbub_client::{Event, Options};
-use hubbub_tests::{hub, Hub};
+use hubbub_tests::cluster::wait_one_hub;
+use hubbub_tests::{hub, wait, Hub};
 use std::path::Path;
 
 fn start(run_dir: &Path, name: &str, args: &[&str]) -> Hub {
@@ -31,7 +32,8 @@ fn moved_to(first: Hub) -> String {
 fn a_client_moves_to_a_server_with_another_certificate() {
     let run_dir = tempfile::tempdir().unwrap();
     let alpha = start(run_dir.path(), "alpha", &["--tls", "self-signed"]);
-    let _beta = start(run_dir.path(), "beta", &["--tls", "self-signed"]);
+    let beta = start(run_dir.path(), "beta", &["--tls", "self-signed"]);
+    wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
     assert_eq!(moved_to(alpha), "beta");
 }
 
@@ -39,7 +41,8 @@ fn a_client_moves_to_a_server_with_another_certificate() {
 fn a_client_never_moves_to_a_server_without_tls() {
     let run_dir = tempfile::tempdir().unwrap();
     let alpha = start(run_dir.path(), "alpha", &["--tls", "self-signed"]);
-    let _beta = start(run_dir.path(), "beta", &[]);
-    let _gamma = start(run_dir.path(), "gamma", &["--tls", "self-signed"]);
+    let beta = start(run_dir.path(), "beta", &[]);
+    let gamma = start(run_dir.path(), "gamma", &["--tls", "self-signed"]);
+    wait_one_hub(&[&alpha, &beta, &gamma], wait::PATIENCE);
     assert_eq!(moved_to(alpha), "gamma");
 }

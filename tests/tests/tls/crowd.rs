@@ -75,13 +75,19 @@ fn a_slow_reader_that_goes_on_reading_is_not_cut() {
     const MESSAGES: usize = 80;
     let hub = encrypted(["--stall-timeout", "2s"]);
     let mut slow = subscriber(&hub);
+    slow.sock.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    // It reads during the flood, which may itself take longer than the stall timeout.
+    let reading = std::thread::spawn(move || {
+        // 4 MB in about 5 s: longer than the limit, and never still for as long.
+        let (mut room, mut read) = (vec![0; 40_000], 0);
+        while read < MESSAGES * 50_000 {
+            read += slow.read(&mut room).unwrap();
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        slow
+    });
     flood(&hub, MESSAGES);
-    // 4 MB in about 5 s: longer than the limit, and never still for as long.
-    let (mut room, mut read) = (vec![0; 40_000], 0);
-    while read < MESSAGES * 50_000 {
-        read += slow.read(&mut room).unwrap();
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let _slow = reading.join().unwrap();
     assert_eq!(hub.stat("slow_consumers"), 0);
 }
 
