@@ -58,7 +58,8 @@ fn a_server_that_stops_right_after_another_one_sends_its_clients_to_the_third() 
 
 #[test]
 fn commands_that_wait_for_a_silent_server_are_answered_before_a_drain_ends() {
-    let mut cluster = Cluster::joined(2);
+    // The peer timeout must be shorter than the drain, which refuses the commands that still wait at its end.
+    let mut cluster = Cluster::with_default_peer_timeout(2);
     cluster.client(0, Encoding::Json).ask("create room").ok();
     cluster.stop(1);
     let commands = ["clients", "who room", "history room", "channels", "services", "subscribe room"];
