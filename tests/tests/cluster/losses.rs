@@ -66,14 +66,16 @@ fn a_server_that_starts_without_reaching_another_one_declares_what_is_missing() 
 
 #[test]
 fn a_subscription_that_a_silent_server_did_not_confirm_is_told_of_the_gap() {
-    let cluster = Cluster::with_default_peer_timeout(2);
+    // A subscription waits a quarter of this, which leaves a busy server time to confirm the second one.
+    let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "3s"]));
+    cluster.wait_joined();
     let mut client = cluster.client(0, Encoding::Json);
     cluster.stop(1);
     // Longer than the pause between heartbeats, and not so long that the link is replaced.
     std::thread::sleep(Duration::from_millis(2_700));
     let asked = Instant::now();
     client.ask("subscribe room").ok();
-    assert!(asked.elapsed() >= Duration::from_millis(200), "it waits: {:?}", asked.elapsed());
+    assert!(asked.elapsed() >= Duration::from_millis(700), "it waits: {:?}", asked.elapsed());
     cluster.cont(1);
     told_of_gap(&mut client, "beta", "it was out of reach");
     client.ask("subscribe another").ok();
