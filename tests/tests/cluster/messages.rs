@@ -259,6 +259,8 @@ fn after_the_last_has_unsubscribed_nothing_is_sent_to_its_server() {
     readers[1].ask("unsubscribe bulk.*").ok();
     let publish = &mut || publisher.ask(&command).json()["subscribers"].as_u64().unwrap();
     wait::until("the other server to know", || (publish() == 0).then_some(()));
+    // A round trip over the link, so that the messages of the earlier attempts have been counted.
+    cluster.client(0, Encoding::Json).ask("clients").ok();
     let before = received();
     for _ in 0..20 {
         assert_eq!(publish(), 0);
