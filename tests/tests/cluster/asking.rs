@@ -208,7 +208,7 @@ fn every_server_gives_the_same_answers() {
         assert_eq!(asker.ask("topic chat").json()["set_by"], "eve");
         assert_eq!(asker.ask("topic plans").json()["topic"], "what is to be done");
         let here = asker.ask_object(json!({"op": "clients", "scope": "server"}));
-        assert_eq!(here.json()["clients"].as_array().unwrap().len(), 2, "one asker and one other");
+        assert_eq!(steady(here.json(), "clients").len(), 2, "one asker and one other");
     }
 }
 
