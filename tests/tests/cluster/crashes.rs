@@ -9,6 +9,19 @@ use serde_json::{json, Value};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+/// Waits until each watcher's server knows exactly `count` clients of `server`. Helper connections that are still
+/// closing would be reported as lost too.
+fn wait_client_count(watchers: &mut [Client], server: &str, count: usize) {
+    for watcher in watchers {
+        wait::until("helper connections to close", || {
+            let reply = watcher.ask("clients");
+            let rows = reply.json()["clients"].as_array().unwrap();
+            let found = rows.iter().filter(|row| row["server"] == server).count();
+            (found == count).then_some(())
+        });
+    }
+}
+
 /// Waits until a watcher was told of a server's end and of the end of these clients; each once.
 fn told_lost(watcher: &mut Client, server: &str, clients: &[&str]) {
     let mut left: BTreeSet<&str> = clients.iter().copied().collect();
@@ -49,6 +62,7 @@ fn a_killed_server_is_missed_once_and_its_clients_are_back_elsewhere() {
     for name in ["lib@alpha", "sub@alpha", "kim@alpha", "lou@alpha"] {
         wait_known(&cluster, name);
     }
+    wait_client_count(&mut watchers, "alpha", 4);
 
     cluster.kill(0);
     let killed = Instant::now();
@@ -87,6 +101,7 @@ fn a_killed_server_is_missed_once_and_its_clients_are_back_elsewhere() {
             cluster.restart(0);
         } else {
             wait_known(&cluster, "ann@alpha");
+            wait_client_count(&mut watchers, "alpha", 1);
             cluster.kill(0);
             watchers.iter_mut().for_each(|watcher| told_lost(watcher, "alpha", &["ann"]));
             cluster.restart_in_place(0);
