@@ -22,6 +22,12 @@ fn member(hub: &Hub) -> Client {
     client
 }
 
+/// Creates the group, and waits until the hub has removed its only member.
+fn create_empty_group(hub: &Hub) {
+    drop(member(hub));
+    wait::until("the member to leave", || (hub.stat("subscriptions") == 0).then_some(()));
+}
+
 /// The next job. Notices are left out.
 fn next(client: &mut Client) -> Event {
     std::iter::repeat_with(|| client.event()).find(|event| event.json["event"] == "message").unwrap()
@@ -222,7 +228,7 @@ fn jobs_of_a_killed_server_are_done_when_it_is_back() {
 fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
     const LINES: usize = 150_000;
     let hub = disk.hub().start();
-    drop(member(&hub));
+    create_empty_group(&hub);
     let mut program = Program::hubbub(&hub, ["pub", "jobs", "-"]);
     let lines: String = (0..LINES).map(|n| format!("{n}\n")).collect();
     program.feed(lines);
@@ -236,7 +242,7 @@ fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
 fn large_jobs_do_not_close_the_member_that_reads_them() {
     const LARGE: usize = 30;
     let hub = Hub::start();
-    drop(member(&hub));
+    create_empty_group(&hub);
     let mut publisher = hub.client(Encoding::Json);
     let text = "x".repeat(900_000);
     for _ in 0..LARGE {
