@@ -3,7 +3,7 @@
 
 use crate::{endure, SLACK};
 use hubbub_tests::wire::frame;
-use hubbub_tests::{hub, Encoding, Hub, Socket};
+use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
 use std::time::{Duration, Instant};
 
 /// Writes until the hub has closed, and returns all that the hub said. Writing and reading go on
@@ -144,7 +144,7 @@ fn noise_is_answered_or_cut_and_never_hangs() {
             socket.rest(); // ends, or the test does
         }
     });
-    assert_eq!(hub.stat("clients"), 1);
+    wait::until("all other clients to be removed", || (hub.stat("clients") == 1).then_some(()));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn who_stays_silent_before_the_first_command_is_cut() {
         let mut dripping = hub.socket();
         dripping.stream().set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         loop {
-            assert!(started.elapsed() < hubbub_tests::wait::PATIENCE, "the connection was never closed");
+            assert!(started.elapsed() < wait::PATIENCE, "the connection was never closed");
             if dripping.try_send("x").is_err()
                 || dripping
                     .line_within(Duration::from_millis(100))

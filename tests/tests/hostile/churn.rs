@@ -55,7 +55,8 @@ fn everything_returns_to_the_baseline() {
     let second = settled("the later rounds to end");
     assert_eq!(first, fresh);
     assert_eq!(second, fresh);
-    assert_eq!(hub.process().threads(), threads);
+    // The blocking pool starts threads on demand and stops idle ones.
+    wait::until("additional threads to exit", || (hub.process().threads() <= threads).then_some(()));
     // The list of the closed grows to 10,000 entries by design: 3,600 more of them, at 1 KiB each.
     let grown = hub.process().rss().saturating_sub(rss_first);
     assert!(grown < (3_600 << 10) + (4 << 20), "grew by {} KiB", grown >> 10);

@@ -52,7 +52,7 @@ fn no_descriptors_left_is_survived_without_spinning() {
             (socket.line()? == "ok pong").then_some(())
         });
     });
-    assert!(hub.process().descriptors() < 40, "{} are still open", hub.process().descriptors());
+    wait::until("the flood's sockets to be closed", || (hub.process().descriptors() < 40).then_some(()));
 }
 
 #[test]
