@@ -1,7 +1,7 @@
 //! The `blob` protocol, byte by byte: a 4-byte little-endian length and JSON, or bare JSON.
 
 use hubbub_shared::Encoding;
-use hubbub_tests::{wait, Hub, Socket};
+use hubbub_tests::{port, wait, Hub, Socket};
 use std::time::Duration;
 
 /// A request as the old clients send it.
@@ -230,7 +230,8 @@ fn who_asks_nothing_is_closed_in_time() {
 
 #[test]
 fn a_drain_closes_the_door_and_its_clients() {
-    let mut hub = super::with("blob", &["--workers", "1", "--drain-deadline", "60s"]);
+    let listener = format!("blob={}", port::reserve());
+    let mut hub = Hub::with(["--legacy", &listener, "--workers", "1", "--drain-deadline", "60s"]);
     let mut blob = hub.legacy("blob");
     blob.send(b"\x0e\0");
     let addr = hub.legacy_addr("blob");

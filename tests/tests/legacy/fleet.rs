@@ -4,7 +4,7 @@
 use super::{with, with_legacy};
 use hubbub_shared::fleet::{Report, Status, EVERYTHING};
 use hubbub_shared::Encoding;
-use hubbub_tests::{wait, Client, Hub, Socket};
+use hubbub_tests::{wait, Client, Cluster, Hub, Socket};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -407,19 +407,10 @@ fn many_at_once_on_several_threads_are_all_served_and_reported_in_order() {
 
 #[test]
 fn a_subscriber_on_another_server_sees_the_run_too() {
-    let run_dir = tempfile::tempdir().unwrap();
-    let start = |name: &str| {
-        let hub = hubbub_tests::hub::builder().run_dir(run_dir.path()).name(name);
-        hub.args(["--legacy", "fleet=127.0.0.1:0"]).start()
-    };
-    let (alpha, beta) = (start("alpha"), start("beta"));
-    let mut asker = beta.client(Encoding::Json);
-    wait::until("the servers to be linked", || {
-        let servers = asker.ask("servers").json()["servers"].to_string();
-        (servers.matches("alive").count() == 2).then_some(())
-    });
-    let mut watcher = Watcher::of(&beta);
-    let mut client = come(&alpha, 100);
+    let cluster = Cluster::with(2, |_, builder| builder.args(["--legacy", "fleet=127.0.0.1:0"]));
+    cluster.wait_joined();
+    let mut watcher = Watcher::of(cluster.hub(1));
+    let mut client = come(cluster.hub(0), 100);
     client.send("done\n");
     assert_eq!(client.rest(), b"");
     let report = watcher.report();

@@ -352,7 +352,7 @@ fn a_writer_that_hangs_is_a_failure_and_all_is_cleaned_up() {
 #[test]
 fn a_short_rest_of_a_run_is_not_told_as_if_it_were_ten_seconds() {
     let (listener, place) = (TcpListener::bind("127.0.0.1:0").unwrap(), Place::new());
-    let program = Program::start(client(listener.local_addr().unwrap(), place.path(), 11));
+    let program = Program::start(client(listener.local_addr().unwrap(), place.path(), 12));
     let mut played = Played::of(&listener);
     assert_eq!(played.line(), "get_cid\n");
     played.say("set_cid:107\nrun_tests\n");
@@ -367,7 +367,9 @@ fn a_short_rest_of_a_run_is_not_told_as_if_it_were_ten_seconds() {
     drop(played);
     let finished = program.finish();
     finished.ok();
-    assert_eq!((stats, finished.stderr.matches("after 10 s: cpu").count()), (1, 1), "{finished:?}");
+    // The elapsed time is rounded, so a sample that is 500 ms late is logged at 11 s.
+    let logged = |seconds: u32| finished.stderr.matches(&format!("after {seconds} s: cpu")).count();
+    assert_eq!((stats, logged(10) + logged(11)), (1, 1), "{finished:?}");
 }
 
 #[test]

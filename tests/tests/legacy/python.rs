@@ -201,7 +201,8 @@ fn three_fleet_clients_and_their_report() {
     let sizes: Vec<_> = report.clients.iter().map(|client| (client.chunk_mb, client.file_mb)).collect();
     assert_eq!(sizes, [(Some(1.0), Some(3.0)), (Some(2.0), Some(4.0)), (Some(1.0), Some(1.0))]);
     for (client, rolled) in report.clients.iter().zip(rolled) {
-        assert!(client.ran_s > 1.5, "{client:?}");
+        // The hub measures from when it reads `start`, which may be late.
+        assert!(client.ran_s > 1.0, "{client:?}");
         assert!(
             client.cpu_percent.is_some_and(|cpu| cpu > 0.0)
                 && client.memory_percent.is_some_and(|memory| memory > 0.0),
