@@ -1,7 +1,7 @@
 //! `hubbubd` as a process: its exit codes, files and output. Other tests cover what it sends to clients.
 #![allow(clippy::unwrap_used)]
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -124,6 +124,8 @@ fn a_suspended_hub_runs_and_does_not_answer() {
     let hub = Hub::start(dir.path(), &[]);
     let pid = rustix::process::Pid::from_child(&hub.child);
     rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
+    // Signal delivery is asynchronous. This returns once all threads have stopped.
+    rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
     assert_eq!((code, text.contains("does not answer within 2 s")), (Some(3), true), "{text}");
     let (code, text, _) = run(dir.path(), &["shutdown", "--timeout", "50ms"]);
@@ -169,6 +171,13 @@ fn an_output_that_nobody_reads_does_not_block_the_hub() {
     for _ in 0..CONNECTIONS {
         TcpStream::connect(hub.addr).unwrap();
     }
+
+    // `status` times out after 2 s, so wait until the hub has accepted the backlog.
+    let mut last = TcpStream::connect(hub.addr).unwrap();
+    last.set_read_timeout(Some(PATIENCE)).unwrap();
+    last.write_all(b"ping\n").unwrap();
+    assert_eq!(BufReader::new(last).lines().next().unwrap().unwrap(), "ok pong");
+
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
     assert!(hub.wait().success());

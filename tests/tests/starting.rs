@@ -386,10 +386,13 @@ fn impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 fn a_server_can_end_with_its_standard_input() {
     let user = User::new();
     let mut command = user.hubbubd(&[&FREE[..], &["--until-stdin-ends"]].concat());
+    let ready = user.dir.path().join("ready");
+    command.env("HUBBUB_READY_FILE", &ready);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    wait::until("a server", || (user.run(&["status"]).0 == Some(0)).then_some(()));
+    wait::until("the ready file", || ready.exists().then_some(()));
     stdin.write_all(b"what it brings is not read\n").unwrap();
+    assert_eq!(user.run(&["status"]).0, Some(0));
     assert!(child.try_wait().unwrap().is_none());
     drop(stdin);
     assert_eq!(wait::until("its end", || child.try_wait().unwrap()).code(), Some(0));
