@@ -89,9 +89,10 @@ fn a_group_gets_each_message_once_and_calls_no_hole_a_gap() {
             assert_eq!(alice.publish("jobs", n).await.unwrap().subscribers, 1);
         }
         let mut both = told(&mut select(&mut a, &mut b), 20).await;
-        both.sort_by_key(|said| said.len());
+        both.sort_by_key(|said| (said.len(), said.clone()));
         assert_eq!(both, (0..20).map(|n| format!("jobs: {n}")).collect::<Vec<_>>());
         drop(b);
+        until(|| hub.subscriptions("bob").is_empty()).await;
         assert_eq!(alice.publish("jobs", 20).await.unwrap().subscribers, 1);
         assert_eq!(told(&mut a, 1).await, ["jobs: 20"]);
     });

@@ -89,7 +89,7 @@ fn a_black_hole_does_not_hide_a_server_that_starts_late() {
         let mut events = client.events();
         late.lead_to(None);
         alpha.vanish().await;
-        until(|| heard.lock().unwrap().ends_with("gone")).await;
+        until(|| heard.lock().unwrap().contains("gone")).await;
         late.lead_to(Some(beta.addr()));
         assert_eq!(back(&mut events).await.0, "beta", "the first round was not spent on the black hole");
     });
@@ -179,9 +179,12 @@ fn who_does_not_want_to_follow_says_so_and_stays() {
 fn a_reconnecting_client_is_sent_on_just_so_and_follows_again_the_next_time() {
     run(async {
         let [mut alpha, beta, mut gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
-        alpha.sees(&[beta.addr()], 0);
+        // If gamma is slow, the client tries beta again in parallel. The relay rejects that attempt.
+        let relay = Relay::to(&beta).await;
+        relay.forward_once();
+        alpha.sees(&[relay.addr()], 0);
         beta.sees(&[gamma.addr()], 100);
-        gamma.sees(&[beta.addr()], 0);
+        gamma.sees(&[relay.addr()], 0);
         let client = connect(&alpha, "alice").await;
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
@@ -190,6 +193,7 @@ fn a_reconnecting_client_is_sent_on_just_so_and_follows_again_the_next_time() {
         assert_eq!((beta.visits(), gamma.visits()), (1, 1));
         gamma.publish("ops", "1");
         assert_eq!(told(&mut ops, 3).await, ["off", "on", "ops: 1"], "one loss, one return");
+        relay.lead_to(Some(beta.addr()));
         gamma.vanish().await;
         assert_eq!(back(&mut events).await.0, "beta", "gamma is gone: beta takes whom it would send there");
         assert_eq!(beta.visits(), 3);
@@ -231,7 +235,7 @@ fn a_draining_server_sends_on_whoever_still_comes() {
 #[test]
 fn the_clients_of_a_draining_server_move_with_everything_and_are_told_what_they_missed() {
     run(async {
-        let [alpha, beta, gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
+        let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let client = connect(&alpha, "alice").await;
         let mut events = client.events();
         let (mut ops, mut all) =
@@ -243,7 +247,8 @@ fn the_clients_of_a_draining_server_move_with_everything_and_are_told_what_they_
         for sub in [&mut ops, &mut all] {
             assert_eq!(told(sub, 2).await, ["ops: 1", "ops: 2"]);
         }
-        alpha.sees(&[beta.addr(), gamma.addr()], 100);
+        // A second live server would win the connection race if beta took more than 250 ms.
+        alpha.sees(&[beta.addr(), &nobody()], 100);
         let start = Instant::now();
         alpha.drain();
         let retry_ms = loop {

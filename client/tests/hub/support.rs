@@ -218,6 +218,7 @@ impl Hub {
 pub struct Relay {
     addr: String,
     to: Arc<Mutex<Option<String>>>,
+    is_one_shot: Arc<AtomicBool>,
     is_silent: Arc<AtomicBool>,
 }
 
@@ -225,12 +226,18 @@ impl Relay {
     pub async fn to(hub: &Hub) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let relay = Relay { addr, to: Arc::default(), is_silent: Arc::default() };
+        let relay =
+            Relay { addr, to: Arc::default(), is_one_shot: Arc::default(), is_silent: Arc::default() };
         relay.lead_to(Some(&hub.addr));
         let (to, is_silent) = (relay.to.clone(), relay.is_silent.clone());
+        let is_one_shot = relay.is_one_shot.clone();
         task::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                let addr = to.lock().unwrap().clone();
+                let addr = if is_one_shot.swap(false, Ordering::Relaxed) {
+                    to.lock().unwrap().take()
+                } else {
+                    to.lock().unwrap().clone()
+                };
                 let Some(addr) = addr else { continue };
                 let Ok(hub) = TcpStream::connect(addr).await else { continue };
                 task::spawn(pass(client.clone(), hub.clone(), is_silent.clone()));
@@ -247,6 +254,11 @@ impl Relay {
     /// Where new connections lead; without an address they are closed at once.
     pub fn lead_to(&self, addr: Option<&str>) {
         *self.to.lock().unwrap() = addr.map(str::to_owned);
+    }
+
+    /// Forwards the next connection, and closes later ones until [`Relay::lead_to`] is called.
+    pub fn forward_once(&self) {
+        self.is_one_shot.store(true, Ordering::Relaxed);
     }
 
     /// Passes nothing on from now on, not even the end of a connection.
