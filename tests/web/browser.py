@@ -93,6 +93,8 @@ def an_empty_channel_says_how_to_begin(ann, bob):
 @step
 def people_take_names(ann, bob):
     for person in (ann, bob):
+        # The composer rejects commands until the page is online.
+        expect(person.page.locator(".me .fine")).to_be_attached()
         person.says(f"/name {person.name}")
         expect(person.page.locator(".say > .who")).to_have_text(person.name)
 
@@ -239,6 +241,7 @@ def what_was_said_while_offline_comes_after(ann, bob):
     expect(bob.page.get_by_role("img", name="Waits for the connection")).to_have_count(2)
     ann.says("said meanwhile")
     ann.sees("said meanwhile")
+    expect(ann.page.locator(".msg.pending")).to_have_count(0)  # the hub has acknowledged the message
     bob.page.evaluate("line.mend()")
     expect(bob.page.locator(".rule.gap")).to_contain_text("1 message fetched")
     bob.sees("said meanwhile")

@@ -53,6 +53,8 @@ def publish(page, data="x", **headers):
 
 
 def wait_until_rendered(page):
+    # Messages are rendered before the page is online, but the composer rejects commands until then.
+    expect(page.locator(".me .fine")).to_be_attached()
     marker = uuid.uuid4().hex
     publish(page, marker)
     expect(page.locator(".log").get_by_text(marker)).to_be_in_viewport()

@@ -29,6 +29,8 @@ def chooses_a_channel(page):
 
 def changes_the_password(page):
     page.reload()  # from now on the page has a token and not the password
+    # The composer rejects commands until the page is online.
+    expect(page.locator(".me .fine")).to_be_attached()
     box = page.get_by_label("Message to ops")
     box.fill("/password correct-horse battery-staple")
     box.press("Enter")

@@ -29,6 +29,8 @@ def expect_delivery(page):
     marker = uuid.uuid4().hex
     command("publish", channel="ops", data=marker)
     expect(page.locator(".log").get_by_text(marker)).to_be_visible()
+    # Messages are rendered before the page is online, but the composer rejects commands until then.
+    expect(page.locator(".me .fine")).to_be_attached()
 
 
 def log_in(page, password):
