@@ -17,10 +17,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How long a lock may belong to a process that only checks the file ([`look`]), and not to another hub. A
-/// check takes microseconds; a guess, with much room for a busy machine.
-const LOOK_GRACE: Duration = Duration::from_millis(200);
-/// Pause between attempts within [`LOOK_GRACE`].
+/// How long a starting hub waits for another hub to release the lock. A guess at the last moments of a process.
+const HUB_GRACE: Duration = Duration::from_millis(200);
+/// How long another process may take for a check ([`look`]), or to write its process id after locking. Both take
+/// microseconds unless the process is descheduled.
+const LOOK_GRACE: Duration = Duration::from_secs(5);
+/// Pause between attempts to take the lock.
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
 /// How much of a pid file to read: a process id has at most ten digits.
 const MAX_PID_FILE: u64 = 64;
@@ -65,7 +67,7 @@ impl PidFile {
                 .with_context(|| format!("cannot create the folder {} for the pid file", folder.display()))?;
         }
         let context = || format!("cannot take the pid file {}", path.display());
-        let give_up = Instant::now() + LOOK_GRACE;
+        let started = Instant::now();
         loop {
             let file = open_to_lock(path).with_context(context)?;
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
@@ -75,9 +77,16 @@ impl PidFile {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                     return Err(error).with_context(context);
                 }
-                Err(_) if Instant::now() < give_up => std::thread::sleep(LOOK_PAUSE),
-                Err(_) => bail!(held_by(path, &file)),
+                Err(_) => {}
             }
+
+            // A hub holds the lock exclusively, while checks share it.
+            let is_checked = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
+            if started.elapsed() >= if is_checked { LOOK_GRACE } else { HUB_GRACE } {
+                bail!(held_by(path, &file));
+            }
+            drop(file);
+            std::thread::sleep(LOOK_PAUSE);
         }
     }
 
@@ -271,6 +280,20 @@ mod tests {
         assert!(error.contains("hubbubd shutdown"), "{error}");
         // The failed attempts did not touch the holder's files.
         assert_eq!(running(&path).serving, Some(example()));
+    }
+
+    #[test]
+    fn a_slow_check_does_not_stop_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hubbubd.pid");
+        let checked = File::create(&path).unwrap();
+        flock(&checked, FlockOperation::LockShared).unwrap();
+        let check = std::thread::spawn(move || {
+            std::thread::sleep(2 * HUB_GRACE);
+            flock(&checked, FlockOperation::Unlock).unwrap();
+        });
+        PidFile::acquire(&path).unwrap();
+        check.join().unwrap();
     }
 
     #[test]
