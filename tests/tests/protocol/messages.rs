@@ -257,7 +257,9 @@ fn a_channel_that_was_forgotten_does_not_use_a_number_twice() {
     for n in 0..50 {
         bob.ask(&format!("publish other.{n} hi")).ok();
     }
-    assert_eq!(bob.ask("history a").code(), "no-such-channel", "it was pushed out");
+    // If it was saved meanwhile, it is deleted from the database in the background.
+    let is_evicted = || (bob.ask("history a").whole()["error"]["code"] == "no-such-channel").then_some(());
+    hubbub_tests::wait::until("the channel to be evicted", is_evicted);
     let again = bob.ask("publish a hi").json()["seq"].as_u64().unwrap();
     assert!(again > 3, "origin, channel and seq name a message: {again} was another one");
 }
