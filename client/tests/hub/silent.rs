@@ -58,6 +58,9 @@ fn a_client_leaves_a_hub_that_hangs_for_another() {
         let disconnected = events.next().await.unwrap();
         assert!(matches!(&disconnected, Event::Disconnected { why } if why.contains("no sign of life")));
         let reconnected = events.next().await.unwrap();
-        assert!(matches!(&reconnected, Event::Reconnected { addr, .. } if *addr == lives.addr()));
+        assert!(
+            matches!(&reconnected, Event::Reconnected { addr, .. } if *addr == lives.addr()),
+            "{reconnected:?}"
+        );
     });
 }

@@ -225,6 +225,8 @@ pub struct Relay {
 impl Relay {
     pub async fn to(hub: &Hub) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // Otherwise clients would learn the hub's own address, and bypass the relay when they reconnect.
+        hub.server.cluster.serves_at(listener.local_addr().unwrap(), None);
         let addr = listener.local_addr().unwrap().to_string();
         let relay =
             Relay { addr, to: Arc::default(), is_one_shot: Arc::default(), is_silent: Arc::default() };
