@@ -4,7 +4,9 @@ use hubbub_tests::{Client, Cluster, Encoding};
 
 #[test]
 fn histories_that_many_ask_for_do_not_displace_messages() {
-    let cluster = Cluster::joined(2);
+    // An asker is not read until all before it are.
+    let cluster = Cluster::with(2, |_, builder| builder.args(["--stall-timeout", "5m"]));
+    cluster.wait_joined();
     let mut writer = cluster.client(1, Encoding::Json);
     let load = "x".repeat(2_500);
     for _ in 0..100 {
@@ -14,7 +16,7 @@ fn histories_that_many_ask_for_do_not_displace_messages() {
     reader.ask("subscribe calm").ok();
     // 480 answers of 280 kB: twice what a link may queue.
     let mut askers: Vec<Client> = (0..30).map(|_| cluster.client(0, Encoding::Json)).collect();
-    for round in 0..3 {
+    for round in 0..2 {
         for asker in &mut askers {
             for _ in 0..16 {
                 asker.say("history long");

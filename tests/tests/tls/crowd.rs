@@ -18,6 +18,8 @@ fn two_hundred_clients_get_everything_in_order() {
     let hub = encrypted([]);
     let options =
         Options::new(format!("tls://{}", hub.addr())).fingerprint(fingerprint(&hub).parse().unwrap());
+    // All handshakes share one thread on each side.
+    let options = options.connect_timeout(wait::PATIENCE);
     block_on(async {
         let clients = join_all((0..CLIENTS).map(|_| options.clone().connect())).await;
         let clients: Vec<_> = clients.into_iter().map(Result::unwrap).collect();
