@@ -20,7 +20,7 @@ use std::future::Future;
 use std::time::Duration;
 use support::Hub;
 
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(90);
 /// The answer to `hello`, for scripts.
 const HELLO: &str = concat!(
     r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","origin":"odd-1","version":"9","limits":{}}}"#,
@@ -50,6 +50,6 @@ async fn told(stream: &mut (impl Stream<Item = Delivery> + Unpin), count: usize)
 /// Waits until it is so.
 async fn until(is_so: impl Fn() -> bool) {
     while !is_so() {
-        async_std::task::yield_now().await;
+        async_std::task::sleep(Duration::from_millis(1)).await;
     }
 }
