@@ -3,10 +3,10 @@
 //! sends anything.
 
 use crate::access::View;
-use crate::services::{message_bytes, Answers, Page, Services};
-use hubbub_hub::{Batch, Channel, Client, Hub, Keep, Past, Record, Since, Source, Stamp};
+use crate::services::{message_bytes, Answers, LookUp, Page, RetentionWindow, Services};
+use hubbub_hub::{Batch, Channel, Client, Hub, Past, Record, Since, Source, Stamp};
 use hubbub_shared::access::Kind as About;
-use hubbub_shared::encoding::{json, MessageRef};
+use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::event::Message;
 use hubbub_shared::limits::{Limits, MAX_LIST_ROWS};
 use hubbub_shared::message_id::MessageId;
@@ -209,44 +209,31 @@ fn subscribers(hub: &Hub, channel: &str, batch: &mut Batch) -> u64 {
     clients.map(|client| client.key).collect::<HashSet<u64>>().len() as u64
 }
 
-/// Returns the size limits of a channel's history, or `None` if the channel is durable.
-fn history_limits(channel: &str, hub: &Hub) -> Option<Keep> {
-    let history = &hub.channels.history;
-    let is_durable = match hub.channels.find(channel) {
-        Some(channel) => channel.is_durable(),
-        None => history.rule(channel).is_some(),
-    };
-    (!is_durable).then_some(history.keep)
-}
-
-/// Caps a requested number of messages at the channel's retention. The database may hold more.
-pub fn remembered_of(channel: &str, wanted: usize, hub: &Hub) -> usize {
-    history_limits(channel, hub).map_or(wanted, |limits| wanted.min(limits.messages))
-}
-
-/// Returns the bytes that a message counts towards [`Keep::bytes`].
-fn retained_bytes(message: &Message) -> usize {
-    let data = message.data.get();
-    let payload = json::string(data).map_or(data.len(), |text| text.len());
-    let headers = message.headers_json().map_or(0, |headers| headers.len());
-    message.from.len() + payload + headers + message.reply.as_ref().map_or(0, String::len)
-}
-
-/// The last messages of a channel that this server accepted and has in memory, and whether these are all that were asked
-/// for. There is no list if it does not know the channel.
+/// Returns the last messages of a channel that this server accepted and has in memory, or `None` if it does not know the
+/// channel. Also returns the query for the rest, if the database may have more.
 pub fn history(
     hub: &Hub,
-    channel: &str,
+    name: &str,
     limit: usize,
     since: Since,
     batch: &mut Batch,
-) -> (Option<HistoryReply>, bool) {
-    let Some(channel) = hub.channels.find(channel) else { return (None, false) };
-    let past = channel.past(since, limit, &hub.channels.history);
+) -> (Option<HistoryReply>, Option<LookUp>) {
+    let history = &hub.channels.history;
+    let query = |is_durable: bool, in_memory| {
+        let window = (!is_durable).then_some(RetentionWindow { limits: history.keep, in_memory });
+        LookUp::Last { channel: name.to_owned(), since, limit, window }
+    };
+    let Some(channel) = hub.channels.find(name) else {
+        return (None, Some(query(history.rule(name).is_some(), Vec::new())));
+    };
+
+    let past = channel.past(since, limit, history);
     let messages = remembered(hub, &channel, &past, batch);
     // Others have written to the database that all servers share, and some of them may be gone.
     let is_whole = past.is_whole && hub.channels.order.origin().is_none();
-    (Some(HistoryReply { messages, ..HistoryReply::default() }), is_whole)
+    let size = |(_, record): (u64, Record<'_>)| (history.id(record.place), record.bytes());
+    let rest = (!is_whole).then(|| query(channel.is_durable(), past.iter().map(size).collect()));
+    (Some(HistoryReply { messages, ..HistoryReply::default() }), rest)
 }
 
 fn remembered(hub: &Hub, channel: &Channel, past: &Past, batch: &mut Batch) -> Vec<Message> {
@@ -419,8 +406,6 @@ pub trait Merge: DeserializeOwned + Send + 'static {
     fn merge(&mut self, other: Self);
     /// Leaves out what the caller may not read.
     fn retain(&mut self, may: &May<'_>);
-    /// Drops the rows that are beyond this server's retention. Called once, after the last [`merge`](Merge::merge).
-    fn apply_retention(&mut self, _hub: &Hub) {}
     /// Sorts the rows and cuts them to the limits on number and bytes.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>);
     /// Converts the list to a reply.
@@ -490,12 +475,6 @@ impl Merge for ChannelsReply {
     }
 }
 
-/// Sorts by id, or by time without one, and drops duplicates: a message may be both in memory and in the database.
-fn sort_newest_first(messages: &mut Vec<Message>) {
-    messages.sort_by(|a, b| (b.id, &b.at, &b.origin, b.seq).cmp(&(a.id, &a.at, &a.origin, a.seq)));
-    messages.dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
-}
-
 impl Merge for HistoryReply {
     fn merge(&mut self, other: Self) {
         self.truncated |= other.truncated;
@@ -505,28 +484,11 @@ impl Merge for HistoryReply {
     /// Whoever may read the channel may read all of it.
     fn retain(&mut self, _: &May<'_>) {}
 
-    /// The database is written behind and trimmed lazily, so it may hold messages that newer ones in memory have evicted.
-    fn apply_retention(&mut self, hub: &Hub) {
-        let limits = self.messages.first().and_then(|message| history_limits(&message.channel, hub));
-        let Some(limits) = limits else { return };
-
-        // A server with a database of its own applies its own limits.
-        let is_shared = hub.channels.order.origin().is_some();
-        let this_server = hub.channels.history.id(0).server;
-        let (mut count, mut bytes) = (0, 0);
-        sort_newest_first(&mut self.messages);
-        self.messages.retain(|message| {
-            if !is_shared && message.id.is_some_and(|id| id.server != this_server) {
-                return true;
-            }
-            count += 1;
-            bytes += retained_bytes(message);
-            count <= limits.messages && bytes <= limits.bytes
-        });
-    }
-
+    /// Sorts by id, and messages without one by time.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
-        sort_newest_first(&mut self.messages);
+        self.messages.sort_by(|a, b| (b.id, &b.at, &b.origin, b.seq).cmp(&(a.id, &a.at, &a.origin, a.seq)));
+        // A message may be in memory and on disk.
+        self.messages.dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
         let wanted = self.messages.len().min(limit);
         cut(&mut self.messages, limit, max_bytes, message_bytes);
         self.truncated |= self.messages.len() < wanted;

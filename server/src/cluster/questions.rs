@@ -3,7 +3,7 @@
 //! answer. [`crate::operations`] asks, [`super::answers`] answers.
 
 use super::groups;
-use super::lists::{self, Listing, Merge};
+use super::lists::{self, Listing};
 use super::schedules;
 use crate::access::{Access, View};
 use crate::services::{Finish, Finished, LookUp, Services};
@@ -218,20 +218,15 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
         }
         Question::Who { channel } => listed(lists::who(channel, view)),
         Question::History { channel, limit, since } => Box::new(move |hub, _, batch| {
-            let (mut here, is_whole) = lists::history(hub, &channel, limit, since, batch);
-            if is_whole || hub.channels.order.origin().is_some() {
-                // Whoever asks reads the database that all servers share.
+            let (mut here, look_up) = lists::history(hub, &channel, limit, since, batch);
+            // Whoever asks reads the database that all servers share.
+            let Some(look_up) = look_up.filter(|_| hub.channels.order.origin().is_none()) else {
                 return Some(now(&here));
-            }
-            let limit = lists::remembered_of(&channel, limit, hub);
-            let look_up = LookUp::Last { channel: channel.clone(), since, limit };
+            };
             Some(Ok(Answered::WithDisk(
                 look_up,
                 Box::new(move |from| {
                     from.answers.iter().flatten().for_each(|answer| lists::merge(&mut here, answer));
-                    if let Some(here) = &mut here {
-                        here.apply_retention(from.hub);
-                    }
                     to_json(&here).map(Finished::Answer)
                 }),
             )))

@@ -12,7 +12,6 @@ use super::{transfer, Server};
 use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
 use crate::retention;
-use crate::services::LookUp;
 use hubbub_hub::{
     is_servers_own, Batch, Channel, Client, Creator, Hub, Retention, Since, Stamp, Subscription, Topic,
 };
@@ -429,9 +428,7 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     if call.command.value("after").is_some() {
         return transfer::page(call, channel, limit);
     }
-    let (mut here, is_whole) = lists::history(&call.server.hub, &channel, limit, since, call.batch);
-    let most = lists::remembered_of(&channel, limit, &call.server.hub);
-    let look_up = (!is_whole).then(|| LookUp::Last { channel: channel.clone(), since, limit: most });
+    let (mut here, look_up) = lists::history(&call.server.hub, &channel, limit, since, call.batch);
     // Events about a server are published and stored on that server only.
     let is_about_all = !is_servers_own(&channel) && !super::durable::is_shared(&channel, &call.server.hub);
     let question = Question::History { channel, limit, since };

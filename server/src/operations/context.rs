@@ -363,9 +363,8 @@ pub fn gather<L: Merge + Default>(
                 from.missing.push(from.hub.name.clone());
             }
             from.answers.iter().flatten().for_each(|answer| lists::merge(&mut list, answer));
+            // This server's ACLs are authoritative: those of another server may lag behind.
             if let Some(list) = &mut list {
-                list.apply_retention(from.hub);
-                // This server's ACLs are authoritative: those of another server may lag behind.
                 // Whoever may read a channel may know who else does.
                 let is_shared = |about| about == About::Person && channel.is_some();
                 list.retain(&|about, name| is_shared(about) || view.shows(about, name));

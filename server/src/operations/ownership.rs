@@ -45,7 +45,8 @@ pub(super) fn with_is_unused(
     }
 
     let (channel, since, limit) = (channel.to_owned(), Since::Start, 1);
-    let look_up = services.archive.get().map(|_| LookUp::Last { channel: channel.clone(), since, limit });
+    let look_up =
+        services.archive.get().map(|_| LookUp::Last { channel: channel.clone(), since, limit, window: None });
     let to = Asked { look_up, ..cluster.everyone() };
     let is_unused = is_unused_here(hub, &channel, call.batch) && to.missing.is_empty();
     if !is_unused || to.is_nobody() {

@@ -12,7 +12,7 @@ mod service;
 pub use pending::{Answers, Finish, Finished, ReplyTo};
 pub use remote::{
     message_bytes, Archive, Asked, Import, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
-    ASK_SERVER,
+    RetentionWindow, ASK_SERVER,
 };
 
 use dispatch::{builtin, builtins, reply, Dispatch};

@@ -5,14 +5,14 @@ use super::dispatch::reply;
 use super::pending::{Finish, Pending, Question, ReplyTo, Request, What};
 use super::service::Service;
 use super::{Services, ARCHIVE};
-use hubbub_hub::{Batch, Hub, Remote, Scheduled, Since};
+use hubbub_hub::{Batch, Hub, Keep, Remote, Scheduled, Since};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -83,6 +83,8 @@ pub enum LookUp {
         since: Since,
         /// The most messages.
         limit: usize,
+        /// The retention to apply, unless the channel is durable.
+        window: Option<RetentionWindow>,
     },
     /// The first messages after a place in the channels that the patterns cover. The answer is a [`Page`].
     After {
@@ -103,6 +105,37 @@ impl LookUp {
     /// Forgets a schedule that was cancelled.
     pub fn cancelled(id: MessageId) -> LookUp {
         LookUp::Unschedule(vec![id.place])
+    }
+}
+
+/// The retention of a non-durable channel, which covers its messages in memory and in the database together.
+///
+/// The database is written behind and trimmed lazily, so it may hold messages that newer ones have evicted.
+#[derive(Debug, Clone)]
+pub struct RetentionWindow {
+    /// The maximum number of messages, and their maximum total size.
+    pub limits: Keep,
+    /// The ids of the messages in memory, and their sizes in bytes.
+    pub in_memory: Vec<(MessageId, usize)>,
+}
+
+impl RetentionWindow {
+    /// Returns the ids of the newest messages that fit the limits, given the ids and sizes of those in the database.
+    ///
+    /// A message that alone exceeds the limit is not retained, and evicts nothing.
+    pub fn retained(&self, stored: impl Iterator<Item = (MessageId, usize)>) -> BTreeSet<MessageId> {
+        let all: BTreeMap<MessageId, usize> = stored.chain(self.in_memory.iter().copied()).collect();
+        let mut total = 0;
+        all.into_iter()
+            .rev()
+            .filter(|(_, bytes)| *bytes <= self.limits.bytes)
+            .take(self.limits.messages)
+            .take_while(|(_, bytes)| {
+                total += bytes;
+                total <= self.limits.bytes
+            })
+            .map(|(id, _)| id)
+            .collect()
     }
 }
 

@@ -140,13 +140,18 @@ fn import(new: &Import, server: u16, transaction: &mut dyn Transaction) -> Resul
     Ok(added)
 }
 
+/// Returns the id of a stored message. `server` is this server's number.
+fn id(record: &Record<'_>, server: u16) -> MessageId {
+    MessageId { place: record.place, server: record.server.unwrap_or(server) }
+}
+
 /// A message on disk, as clients see it. `server` is the number in its id.
 pub fn message(channel: &str, record: &Record<'_>, server: u16) -> Option<Message> {
     Message::of(&MessageRef {
         channel,
         from: record.from,
         seq: record.seq,
-        id: Some(MessageId { place: record.place, server: record.server.unwrap_or(server) }),
+        id: Some(id(record, server)),
         origin: record.origin,
         at: Stamp::of(record.at_ms).as_str(),
         payload: record.payload,
@@ -164,17 +169,28 @@ fn find(reader: &dyn Reader, what: &LookUp, server: u16) -> Result<String, Error
         message(channel, &record, server).filter(|_| !is_foreign)
     };
     let json = match what {
-        LookUp::Last { channel, since, limit } => {
+        LookUp::Last { channel, since, limit, window } => {
+            // Another server may have made the channel durable.
+            let window = match window {
+                Some(window) if !reader.is_durable(channel)? => Some(window),
+                _ => None,
+            };
+            let limit = window.map_or(*limit, |window| window.limits.messages.min(*limit));
             let after = match *since {
                 Since::Start | Since::AfterSeq(_) => 0,
                 Since::Time(at_ms) => MessageId::before(at_ms).place,
                 Since::AfterId(id) => id.place,
             };
             let range = Range { after, ..Range::ALL };
-            let page = reader.newest(channel, range, *limit, MAX_HISTORY_BYTES)?;
-            let is_wanted = |(_, record): &(&str, Record<'_>)| since.covers(record.seq, record.place);
+            let page = reader.newest(channel, range, limit, MAX_HISTORY_BYTES)?;
+            let size = |(_, record): (&str, Record<'_>)| (id(&record, server), record.bytes() as usize);
+            let retained = window.map(|window| window.retained(page.iter().map(size)));
+            let is_wanted = |(_, record): &(&str, Record<'_>)| {
+                since.covers(record.seq, record.place)
+                    && retained.as_ref().is_none_or(|retained| retained.contains(&id(record, server)))
+            };
             let messages: Vec<_> = page.iter().filter(is_wanted).filter_map(message).collect();
-            let truncated = page.has_more() && page.len() < *limit;
+            let truncated = page.has_more() && page.len() < limit;
             let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
             serde_json::to_string(&Some(reply).filter(|reply| !reply.messages.is_empty()))
         }

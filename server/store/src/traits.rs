@@ -177,6 +177,8 @@ pub trait Reader: Send {
     fn follow(&self, _channel: &str, _after: u64, _most: usize, _bytes: usize) -> Result<Page, Error> {
         Ok(Page::default())
     }
+    /// Returns whether a channel is stored as durable. An unknown channel is not.
+    fn is_durable(&self, channel: &str) -> Result<bool, Error>;
     /// How many messages all channels have.
     fn messages(&self) -> Result<u64, Error>;
     /// Calls `each` for every channel, also for the deleted ones.

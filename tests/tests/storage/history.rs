@@ -1,7 +1,8 @@
 //! What a channel remembers, and how much of it.
 
+use crate::restart::data;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{on_every_store, Disk, Encoding};
+use hubbub_tests::{hub, on_every_store, Disk, Encoding, Hub};
 use serde_json::{json, Value};
 
 on_every_store!(
@@ -13,6 +14,8 @@ on_every_store!(
     a_subscriber_that_was_away_gets_what_it_missed,
     a_subscriber_catches_up_beyond_a_message_that_fills_a_page,
     the_character_zero_does_not_stop_the_database,
+    retention_covers_imported_messages,
+    an_oversized_message_evicts_nothing,
 );
 
 fn the_history_is_the_same_in_every_encoding(disk: &Disk) {
@@ -184,4 +187,50 @@ fn the_character_zero_does_not_stop_the_database(disk: &Disk) {
     bob.ask_object(json!({"op": "create", "channel": "ops", "topic": "a\0b"})).ok();
     hub.client(Encoding::Text).ask("publish ops c\0d").ok();
     assert_eq!(missed(&mut bob, "1h".into()), ["c\0d"]);
+}
+
+fn retention_covers_imported_messages(disk: &Disk) {
+    let source = Hub::start();
+    let mut client = source.client(Encoding::Json);
+    for n in 1..=10 {
+        client.ask(&format!("publish ops {n}")).ok();
+    }
+    let messages = client.ask("history ops").json()["messages"].clone();
+
+    let hub = disk.hub().args(["--history-messages", "10"]).start();
+    let mut operator = hub.operator();
+    operator.ask_object(json!({"op": "import", "messages": messages})).ok();
+    for n in 11..=15 {
+        operator.ask(&format!("publish ops {n}")).ok();
+        assert_eq!(data(&mut operator, "ops"), (n - 9..=n).map(|n| n.to_string()).collect::<Vec<_>>());
+    }
+}
+
+fn an_oversized_message_evicts_nothing(disk: &Disk) {
+    let start = |bytes: &str| disk.hub().args(["--history-bytes", bytes]).start();
+    let mut hub = start("10000");
+    let mut client = hub.client(Encoding::Json);
+    for text in ["one", "two", &"x".repeat(2000)] {
+        client.ask(&format!("publish ops {text}")).ok();
+    }
+    hub.terminate();
+    assert!(hub.wait_end().success());
+
+    let hub = start("1900");
+    assert_eq!(data(&mut hub.client(Encoding::Json), "ops"), ["one", "two"]);
+}
+
+#[test]
+fn a_server_that_missed_the_creation_of_a_durable_channel_returns_all_of_it() {
+    let Some(server) = hubbub_tests::postgres::shared() else { return };
+    let url = server.database();
+    // They share the database, but not a run directory, so they are not linked.
+    let [alpha, beta] =
+        ["alpha", "beta"].map(|name| hub::builder().name(name).args(["--store", &url]).start());
+    let mut client = alpha.client(Encoding::Json);
+    client.ask("create ops keep=1d").ok();
+    for _ in 0..110 {
+        client.ask(&format!("publish ops {}", "x".repeat(4000))).ok();
+    }
+    assert_eq!(data(&mut beta.client(Encoding::Json), "ops").len(), 110);
 }

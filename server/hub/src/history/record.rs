@@ -18,6 +18,16 @@ pub struct Record<'a> {
     pub item: Item<'a>,
 }
 
+impl Record<'_> {
+    /// Returns the bytes that count towards [`Keep::bytes`](super::Keep::bytes): publisher, payload, headers and reply channel.
+    pub fn bytes(&self) -> usize {
+        let optional = [self.item.headers, self.item.reply.as_deref()];
+        self.from.len()
+            + self.item.payload.raw().len()
+            + optional.into_iter().flatten().map(str::len).sum::<usize>()
+    }
+}
+
 /// A record as it is stored. A large payload may be kept by reference instead.
 #[derive(Debug, Clone, Copy)]
 pub struct Stored<'a> {

@@ -106,6 +106,11 @@ impl Reader for PostgresReader {
         Ok(page)
     }
 
+    fn is_durable(&self, channel: &str) -> Result<bool, Error> {
+        let select = "SELECT 1 FROM hubbub.channel WHERE name = $1 AND kept";
+        Ok(!self.rows(select, &[&channel])?.is_empty())
+    }
+
     fn replay(
         &self,
         after: u64,

@@ -85,6 +85,13 @@ impl Reader for SqliteReader {
         })
     }
 
+    fn is_durable(&self, channel: &str) -> Result<bool, Error> {
+        self.read(|connection| {
+            let select = "SELECT 1 FROM channel WHERE name = ?1 AND kept";
+            connection.prepare_cached(select)?.exists([channel])
+        })
+    }
+
     fn replay(
         &self,
         after: u64,
