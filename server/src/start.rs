@@ -78,9 +78,8 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let data_dir = choose_data_dir(config, &name, &running)?;
     let pid_path = config.pid_file.clone().unwrap_or_else(|| data_dir.join(PID_FILE));
     let pid_file = PidFile::acquire(&pid_path)?;
-    let token = Token::create(&data_dir)
-        .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
-
+    crate::files::create_private_dir(&data_dir)
+        .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     crate::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
     let database = database::open(config, &data_dir, &name)?;
@@ -123,6 +122,10 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         let addr = socket.local_addr().context("a socket of systemd has no address")?;
         bail!("systemd listens on {addr} for this server, but no option has that address, such as --listen {addr}");
     }
+
+    // Only now: a start that fails above must not replace the token of a server that uses this directory.
+    let token = Token::create(&data_dir)
+        .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
     let services = Arc::<Services>::default();
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();

@@ -119,6 +119,19 @@ fn a_crash_is_reported_and_the_hub_can_start_again() {
 }
 
 #[test]
+fn a_failed_start_keeps_the_operator_token_of_the_running_hub() {
+    let dir = tempfile::tempdir().unwrap();
+    let _hub = Hub::start(dir.path(), &[]);
+    let token = || std::fs::read_to_string(dir.path().join("operator.token")).unwrap();
+    let before = token();
+
+    let pid_file = dir.path().join("other.pid");
+    let (code, _, error) = run(dir.path(), &["--pid-file", pid_file.to_str().unwrap()]);
+    assert_eq!((code, error.contains("another server uses this database")), (Some(1), true), "{error}");
+    assert_eq!(token(), before);
+}
+
+#[test]
 fn a_suspended_hub_runs_and_does_not_answer() {
     let dir = tempfile::tempdir().unwrap();
     let hub = Hub::start(dir.path(), &[]);
