@@ -112,10 +112,10 @@ const HEAVY_DIGITS: usize = 208_988;
 
 #[test]
 fn one_that_closes_before_its_answer_ends_the_work_on_it() {
-    // One worker, and more than it does in a quarter of a minute.
-    let hub = super::with("blob", &["--workers", "1"]);
+    // Several minutes of work for the one worker, far beyond the deadline of the wait.
+    let hub = super::with("blob", &["--workers", "1", "--max-fibonacci", "5000000"]);
     let mut gone: Vec<Socket> = (0..300).map(|_| hub.legacy("blob")).collect();
-    gone.iter_mut().for_each(|socket| socket.send(framed(HEAVY)));
+    gone.iter_mut().for_each(|socket| socket.send(framed(r#"{"fibonacci": 5000000}"#)));
     wait::until("the requests to wait", || (hub.stat("requests_open") > 150).then_some(()));
     drop(gone);
     let nothing = wait::within(wait::PATIENCE, || (hub.stat("requests_open") == 0).then_some(()));
