@@ -76,7 +76,12 @@ fn the_last_is_cut_off(cut: impl Fn(&Network)) {
     let since = Instant::now();
     let sees = |at: usize, wanted: &[&str]| {
         let mut client = hubs[at].client(Encoding::Json);
-        wait::until("the others to be given up", || (view(&mut client).alive == wanted).then_some(()));
+        wait::until("the others to be given up", || {
+            let view = view(&mut client);
+            // The last server may still hear the others, and then only suspects them.
+            let is_decided = at == 2 || view.others.iter().all(|other| !other.contains("suspect"));
+            (view.alive == wanted && is_decided).then_some(())
+        });
     };
     // Both sides serve before they know and after.
     people.says(0, "still here", &[0, 1]);
