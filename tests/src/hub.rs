@@ -80,7 +80,7 @@ impl Builder {
         self
     }
 
-    /// Leaves `--peer-timeout` at its default, for a test in which a server does not answer.
+    /// Leaves `--peer-timeout` at its default, for a test that relies on that timeout.
     pub fn default_peer_timeout(mut self) -> Self {
         self.peer_timeout = None;
         self

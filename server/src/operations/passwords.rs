@@ -31,7 +31,7 @@ pub struct Passwords {
 
 impl Default for Passwords {
     fn default() -> Self {
-        // At low priority, logins time out on a busy machine. By default there is a thread less than there are cores.
+        // At low priority, logins time out on a busy machine. `--workers` and the throttle bound the CPU time.
         let pool = Pool::new(Priority::Normal);
         Passwords { throttle: Arc::default(), pool, tarpit: Pool::new(Priority::Low) }
     }

@@ -5,7 +5,7 @@ use hubbub_tests::{http, wait, Client, Encoding, Hub};
 use serde_json::{json, Value};
 
 fn team() -> Hub {
-    // Passwords are hashed at a low priority, so a queue of them takes long on a busy machine.
+    // A queue of password hashes takes long on a busy machine.
     wait::allow_long_operations();
     let hub = Hub::with(["--nats", "127.0.0.1:0", "--log-format", "json", "--log-level", "info"]);
     for line in ["account add ann role=admin battery-staple", "account add bob battery-staple"] {
