@@ -162,6 +162,8 @@ fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk)
     wait_rows(disk, "job", JOBS);
     first.kill();
     let mut second = start();
+    // Until the recovery from the crash is saved, the next start repeats it, and may redeliver acknowledged jobs.
+    wait_rows(disk, "job JOIN message USING (place), queue WHERE place > queue.seen", 0);
     let mut bob = member(&second);
     let mut done = BTreeSet::new();
     while done.len() < JOBS / 2 {
