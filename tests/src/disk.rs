@@ -3,6 +3,7 @@
 
 use crate::hub::{self, Builder};
 use crate::postgres::{self, Postgres};
+use hubbub_store::Database;
 use std::path::Path;
 
 /// The kinds of stores.
@@ -53,6 +54,17 @@ impl Disk {
         match &self.database {
             Some((_, url)) => builder.args(["--store", url]),
             None => builder,
+        }
+    }
+
+    /// Opens the database as the server `name` would.
+    pub fn open(&self, name: &str) -> Box<dyn Database> {
+        match &self.database {
+            Some((_, url)) => {
+                let address = url.parse().expect("the address is valid");
+                Box::new(hubbub_store::Postgres::open(address, name, None).expect("the database opens"))
+            }
+            None => Box::new(hubbub_store::Sqlite::open(self.path()).expect("the database opens")),
         }
     }
 

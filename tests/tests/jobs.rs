@@ -159,11 +159,15 @@ fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk)
     let first = start();
     drop(member(&first));
     let wanted = publish(std::slice::from_ref(&first));
-    wait_rows(disk, "job", JOBS);
+    wait_rows(disk, "legacy_job", JOBS);
     first.kill();
     let mut second = start();
     // Until the recovery from the crash is saved, the next start repeats it, and may redeliver acknowledged jobs.
-    wait_rows(disk, "job JOIN message USING (place), queue WHERE place > queue.seen", 0);
+    wait_rows(
+        disk,
+        "legacy_job JOIN message USING (place), legacy_queue AS queue WHERE place > queue.seen",
+        0,
+    );
     let mut bob = member(&second);
     let mut done = BTreeSet::new();
     while done.len() < JOBS / 2 {
@@ -187,7 +191,7 @@ fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once(disk: &Disk)
     let first = start();
     first.client(Encoding::Json).ask("create jobs keep=1h").ok();
     drop(member(&first));
-    wait_rows(disk, "queue", 1);
+    wait_rows(disk, "legacy_queue", 1);
     let wanted = publish(std::slice::from_ref(&first));
     first.kill();
     let second = start();
@@ -237,7 +241,7 @@ fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
     program.finish().ok();
     let groups = hub.client(Encoding::Json).ask("groups").json()["groups"].clone();
     assert_eq!(groups[0]["waiting"], LINES);
-    wait_rows(disk, "job", LINES);
+    wait_rows(disk, "legacy_job", LINES);
 }
 
 #[test]

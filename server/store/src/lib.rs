@@ -28,8 +28,11 @@
 
 mod copy;
 mod error;
+mod migrations;
 mod page;
 mod postgres;
+pub mod repository;
+pub mod sql;
 mod sqlite;
 mod traits;
 
@@ -38,6 +41,7 @@ pub use error::{Error, Kind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
 pub use postgres::{Address, Postgres};
+pub use sql::{Param, Row, Sql, ToParam, Value};
 pub use sqlite::{check, Report, Sqlite, SqliteReader};
 pub use traits::{Adds, Database, Durability, End, Promise, Range, Reader, Transaction, Watch};
 

@@ -1,7 +1,7 @@
 //! What a database does for a server. [`crate::Sqlite`] is one in a file of the server's own, [`crate::Postgres`] one that all
 //! servers of a cluster share.
 
-use crate::{Channel, Error, Job, Page, Queue, Record, Schedule, Taken};
+use crate::{Channel, Error, Job, Page, Queue, Record, Schedule, Sql, Taken};
 use std::path::Path;
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ pub trait Database: Send {
 }
 
 /// Everything that can be written, in one transaction. It is rolled back if it is dropped, or if any part of it fails.
-pub trait Transaction {
+pub trait Transaction: Sql {
     /// Adds a message to a kept channel and returns its number: the next one after the channel's last and after `floor`, the
     /// last that the hub knows. `record.seq` is ignored. If the place is there already, because this is a retry, nothing is
     /// added, and the number is that of the first time.
@@ -160,7 +160,9 @@ pub trait Transaction {
 }
 
 /// Reads beside the writer, from any thread. Each call sees one moment of the database and ends quickly.
-pub trait Reader: Send {
+pub trait Reader: Sql + Send {
+    /// Runs several statements on one consistent snapshot of the database.
+    fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error>;
     /// The newest messages of a channel: at most `most` of together `bytes`, but at least one.
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error>;
     /// The first messages after a place in these channels, or in all that `accept` wants, in the order of their places: at

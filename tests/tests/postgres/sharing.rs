@@ -40,7 +40,7 @@ fn another_server_publishes_what_is_due_on_one_that_is_gone() {
     first.kill();
     server.wait_for(&url, "SELECT 1 FROM hubbub.server WHERE pg_try_advisory_lock(7411, number)");
     // As if two hours had passed.
-    server.sql(&url, "UPDATE hubbub.schedule SET due_ms = due_ms - 7200000; UPDATE hubbub.server SET seen = seen - interval '2h'");
+    server.sql(&url, "UPDATE hubbub.legacy_schedule SET due_ms = due_ms - 7200000; UPDATE hubbub.server SET seen = seen - interval '2h'");
     let second = fresh(&url, "beta");
     let mut eve = subscriber(&second, "ops since=1h");
     eve.set_patience(2 * wait::PATIENCE);
@@ -54,7 +54,7 @@ fn a_server_of_the_same_name_has_the_jobs_of_a_lost_one() {
     let (url, group) = (server.database(), "logs.shop group=workers ack=on");
     let first = fresh(&url, "alpha");
     drop(subscriber(&first, group));
-    server.wait_for(&url, "SELECT 1 FROM hubbub.queue");
+    server.wait_for(&url, "SELECT 1 FROM hubbub.legacy_queue");
     insist(&mut first.client(Encoding::Json), "resize");
     first.kill();
     assert_eq!(subscriber(&fresh(&url, "alpha"), group).event().get("data"), "resize");

@@ -18,7 +18,7 @@ const MAX_CHANNELS: i64 = 100;
 
 /// A server is gone after a minute. Only one that was there meanwhile may say so: PostgreSQL itself may have been away.
 const ADOPT: &str = "WITH due AS (
-        DELETE FROM hubbub.schedule WHERE due_ms <= $2
+        DELETE FROM hubbub.legacy_schedule WHERE due_ms <= $2
         AND (SELECT seen > now() - interval '30 seconds' FROM hubbub.server WHERE number = $1)
         AND server IN (SELECT number FROM hubbub.server
             WHERE CASE WHEN seen < now() - interval '1 minute' THEN pg_try_advisory_xact_lock(7411, number) END)

@@ -85,14 +85,14 @@ columns! {
 columns! {
     /// New and changed jobs.
     Jobs { queue: i64, place: i64, attempt: i32, message: String }
-    "INSERT INTO hubbub.job SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::text[])
+    "INSERT INTO hubbub.legacy_job SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::text[])
     ON CONFLICT (queue, place) DO UPDATE SET attempt = excluded.attempt, message = excluded.message"
 }
 
 columns! {
     /// Jobs that are done.
     DoneJobs { queue: i64, place: i64 }
-    "DELETE FROM hubbub.job WHERE (queue, place) IN (SELECT * FROM unnest($1::bigint[], $2::bigint[]))"
+    "DELETE FROM hubbub.legacy_job WHERE (queue, place) IN (SELECT * FROM unnest($1::bigint[], $2::bigint[]))"
 }
 
 columns! {

@@ -6,8 +6,8 @@
 #![allow(clippy::disallowed_types)] // it runs on the threads of the database, outside the runtime behind rt.rs
 
 use super::address::{Address, Host};
-use super::tls;
-use crate::{Error, Kind};
+use super::{dialect, tls};
+use crate::{Error, Kind, Param, Sql, ToParam};
 use async_io::{Async, Timer};
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
@@ -40,7 +40,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock_timeout = '8s';
     SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; SET tcp_user_timeout = 11000;
     SET statement_timeout = 0; SET client_min_messages = warning; SET default_transaction_isolation = 'read committed';
-    SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off";
+    SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
 /// Polls what moves the bytes. `None` when the connection has ended.
 type Driver = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, Failure>>> + Send>;
@@ -283,6 +283,29 @@ impl Connection {
         );
         self.is_over |= matches!(heard, Some(Err(_)));
         heard.unwrap_or(Ok(false))
+    }
+}
+
+impl Sql for Connection {
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
+        let params: Vec<Param<'_>> = params.iter().map(|param| param.to_param()).collect();
+        let params: Vec<&(dyn ToSql + Sync)> = params.iter().map(|param| param as _).collect();
+        self.rows(sql, &params)?.iter().map(dialect::decode).collect()
+    }
+
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        let params = params.iter().map(|param| param.to_param()).collect();
+        Ok(self.execute_many(sql, &[params])?.into_iter().sum())
+    }
+
+    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+        let statement = &self.prepare(sql)?;
+        self.run(ANSWER, |client| async move {
+            // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
+            let requests: FuturesOrdered<_> =
+                rows.iter().map(|row| client.execute_raw(statement, row)).collect();
+            requests.collect::<Vec<_>>().await.into_iter().collect()
+        })
     }
 }
 

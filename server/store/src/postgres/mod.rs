@@ -11,6 +11,7 @@ mod address;
 mod clean;
 mod columns;
 mod connection;
+mod dialect;
 mod reader;
 mod schema;
 mod tls;

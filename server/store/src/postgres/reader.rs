@@ -3,7 +3,9 @@
 use super::address::Address;
 use super::connection::Connection;
 use crate::page::Found;
-use crate::{Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Topic};
+use crate::{
+    Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Sql, ToParam, Topic,
+};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -40,6 +42,10 @@ impl PostgresReader {
     }
 
     fn rows(&self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
+        self.with_connection(|connection| connection.rows(text, values))
+    }
+
+    fn with_connection<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T, Error>) -> Result<T, Error> {
         let mut open = self.connection.borrow_mut();
         open.take_if(|connection| !connection.is_open());
         if open.is_none() && self.failed.get().is_none_or(|at| at.elapsed() > AGAIN) {
@@ -47,7 +53,7 @@ impl PostgresReader {
                 Some(Connection::open(&self.address).inspect_err(|_| self.failed.set(Some(Instant::now())))?);
         }
         match open.as_mut() {
-            Some(connection) => connection.rows(text, values),
+            Some(connection) => work(connection),
             None => Err(Error::new(Kind::Away, "there is no connection to PostgreSQL")),
         }
     }
@@ -78,7 +84,25 @@ fn signed(place: u64) -> i64 {
     place.min(i64::MAX as u64) as i64
 }
 
+impl Sql for PostgresReader {
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
+        self.with_connection(|connection| connection.query(sql, params))
+    }
+
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        self.with_connection(|connection| Sql::execute(connection, sql, params))
+    }
+}
+
 impl Reader for PostgresReader {
+    fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error> {
+        self.with_connection(|connection| {
+            connection.script("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
+            let result = work(connection);
+            result.and(connection.script("ROLLBACK"))
+        })
+    }
+
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error> {
         let most = most.min(MAX_ROWS);
         let select = concat!(
@@ -220,7 +244,7 @@ impl Reader for PostgresReader {
     fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
         let select =
             "SELECT id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal
-            FROM hubbub.schedule WHERE server = $1 ORDER BY due_ms, id";
+            FROM hubbub.legacy_schedule WHERE server = $1 ORDER BY due_ms, id";
         self.rows(select, &[&self.server])?.iter().for_each(|row| each(schedule(row)));
         Ok(())
     }
@@ -233,7 +257,7 @@ impl Reader for PostgresReader {
 
     fn queues(&self, each: &mut dyn FnMut(Queue<'_>, usize)) -> Result<(), Error> {
         let select = "SELECT group_name, pattern, start_ms, used_ms, seen,
-            (SELECT count(*) FROM hubbub.job WHERE job.queue = queue.id) FROM hubbub.queue WHERE server = $1";
+            (SELECT count(*) FROM hubbub.legacy_job WHERE legacy_job.queue = legacy_queue.id) FROM hubbub.legacy_queue WHERE server = $1";
         for row in self.rows(select, &[&self.server])? {
             let queue = Queue {
                 group: row.get(0),
@@ -257,7 +281,7 @@ impl Reader for PostgresReader {
     ) -> Result<(Vec<Job>, bool), Error> {
         let select = "SELECT place, attempt,
                 CASE WHEN sum(octet_length(message)) OVER (ORDER BY place) - octet_length(message) < $6 THEN message END
-            FROM hubbub.job JOIN hubbub.queue ON queue.id = queue
+            FROM hubbub.legacy_job JOIN hubbub.legacy_queue ON legacy_queue.id = queue
             WHERE server = $1 AND group_name = $2 AND pattern = $3 AND place > $4 ORDER BY place LIMIT $5";
         let most = most.min(MAX_ROWS);
         let rows = self.rows(

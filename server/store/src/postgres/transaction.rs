@@ -5,7 +5,10 @@ use super::clean::TRIM;
 use super::columns::{Counts, Descriptions, DoneJobs, Jobs, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
-use crate::{Adds, Channel, Durability, Error, Kind, Payload, Queue, Record, Schedule, Taken, Transaction};
+use crate::{
+    Adds, Channel, Durability, Error, Kind, Param, Payload, Queue, Record, Schedule, Sql, Taken, ToParam,
+    Transaction,
+};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use tokio_postgres::Row;
@@ -176,12 +179,39 @@ impl<'a> PostgresTransaction<'a> {
 
     /// Does something now, after all that was collected.
     fn now(&mut self, text: &'static str, values: Values) -> Result<Vec<Row>, Error> {
+        let mut all = self.take_buffered();
+        all.push((text, values));
+        Ok(self.connection.together(&all)?.pop().unwrap_or_default())
+    }
+
+    fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
         let Collected { messages, keys, counts, descriptions, jobs, done_jobs } = &mut self.new;
         let new =
             [messages.take(), keys.take(), counts.take(), descriptions.take(), jobs.take(), done_jobs.take()];
-        let all: Vec<_> =
-            new.into_iter().flatten().chain(self.later.drain(..)).chain([(text, values)]).collect();
-        Ok(self.connection.together(&all)?.pop().unwrap_or_default())
+        new.into_iter().flatten().chain(self.later.drain(..)).collect()
+    }
+
+    /// Sends the buffered statements, so that the next one sees their effect.
+    fn flushed(&mut self) -> Result<&mut dyn Sql, Error> {
+        let buffered = self.take_buffered();
+        if !buffered.is_empty() {
+            self.connection.together(&buffered)?;
+        }
+        Ok(self.connection)
+    }
+}
+
+impl Sql for PostgresTransaction<'_> {
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
+        self.flushed()?.query(sql, params)
+    }
+
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        self.flushed()?.execute(sql, params)
+    }
+
+    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+        self.flushed()?.execute_many(sql, rows)
     }
 }
 
@@ -319,6 +349,7 @@ impl Transaction for PostgresTransaction<'_> {
             let values: Values =
                 vec![Box::new(name.to_owned()), Box::new(at_ms), Box::new(last_seq), Box::new(last_place)];
             self.now(insert, values)?;
+            crate::repository::delete_channel_dependents(self, name)?;
         }
         self.channels.remove(name);
         Ok(())
@@ -368,7 +399,7 @@ impl Transaction for PostgresTransaction<'_> {
         let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms, principal } =
             *schedule;
         let (is_json, payload) = columns(payload);
-        let insert = "INSERT INTO hubbub.schedule
+        let insert = "INSERT INTO hubbub.legacy_schedule
                 (server, id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) ON CONFLICT (server, id) DO UPDATE SET due_ms = $3";
         self.later.push((
@@ -391,7 +422,7 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn remove_schedule(&mut self, id: u64) -> Result<bool, Error> {
-        let delete = "DELETE FROM hubbub.schedule WHERE server = $1 AND id = $2 RETURNING id";
+        let delete = "DELETE FROM hubbub.legacy_schedule WHERE server = $1 AND id = $2 RETURNING id";
         Ok(!self.now(delete, vec![Box::new(self.server), Box::new(id as i64)])?.is_empty())
     }
 
@@ -411,7 +442,7 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error> {
         let Queue { group, pattern, start_ms, used_ms, seen } = *queue;
-        let insert = "INSERT INTO hubbub.queue (server, group_name, pattern, start_ms, used_ms, seen)
+        let insert = "INSERT INTO hubbub.legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
             VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT (server, group_name, pattern)
             DO UPDATE SET start_ms = $4, used_ms = $5, seen = $6 RETURNING id";
         let values: Values = vec![
@@ -437,7 +468,7 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error> {
-        let delete = "DELETE FROM hubbub.queue WHERE server = $1 AND group_name = $2 AND pattern = $3";
+        let delete = "DELETE FROM hubbub.legacy_queue WHERE server = $1 AND group_name = $2 AND pattern = $3";
         let values: Values =
             vec![Box::new(self.server), Box::new(group.to_owned()), Box::new(pattern.to_owned())];
         self.later.push((delete, values));

@@ -1,8 +1,9 @@
 //! The one writer of the database: opens the file, begins transactions, and deletes what is too old.
 
 use super::counts::Counts;
+use super::dialect::CACHED_STATEMENTS;
 use super::files::{Files, Lock};
-use super::schema::{self, APPLICATION_ID, STEPS};
+use super::schema::{self, APPLICATION_ID, LATEST};
 use super::transaction::{delete_oldest, Memory};
 use super::{SqliteReader, SqliteTransaction};
 use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction};
@@ -20,6 +21,7 @@ const MAX_CHECKED_BYTES: u64 = 32 << 20;
 const SETTINGS: &str = "
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
+PRAGMA foreign_keys = ON;
 PRAGMA mmap_size = 0;
 PRAGMA wal_autocheckpoint = 4000;
 PRAGMA cache_size = -16000;
@@ -35,7 +37,7 @@ pub struct Sqlite {
     memory: Memory,
     server: u16,
     durability: Durability,
-    _lock: Lock,
+    _lock: Option<Lock>,
 }
 
 /// For so long, keys of messages are remembered: the publisher may repeat one for two minutes.
@@ -59,6 +61,26 @@ impl Sqlite {
         Sqlite::open_with(folder, false)
     }
 
+    /// Creates a database in memory, which lasts until it and its readers are dropped. Writes fail with [`Kind::Full`]
+    /// once it has `max_bytes`.
+    pub fn in_memory(max_bytes: usize) -> Result<Sqlite, Error> {
+        let files = Files::in_memory();
+        let connection = Connection::open(&files.database)?;
+        connection.busy_timeout(BUSY_TIMEOUT)?;
+        connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+        schema::upgrade(&connection, &schema::migrations())?;
+        connection.pragma_update(None, "foreign_keys", true)?;
+        connection.pragma_update(None, "max_page_count", (max_bytes / 4096) as i64)?;
+        let server = connection.query_row("SELECT number FROM server", [], |row| row.get(0))?;
+        Ok(Sqlite {
+            connection,
+            memory: Memory::new(files, 0),
+            server,
+            durability: Durability::Disk,
+            _lock: None,
+        })
+    }
+
     fn open_with(folder: &Path, may_create: bool) -> Result<Sqlite, Error> {
         let files = Files::new(folder);
         // Checked first: SQLite deletes the write-ahead log of an empty file, and a lock file marks the folder as used.
@@ -74,7 +96,7 @@ impl Sqlite {
         let (server, last_place) =
             connection.query_row(select, [], read).map_err(|error| files.explain(error))?;
         let memory = Memory::new(files, last_place);
-        Ok(Sqlite { connection, memory, server, durability: Durability::Disk, _lock: lock })
+        Ok(Sqlite { connection, memory, server, durability: Durability::Disk, _lock: Some(lock) })
     }
 
     fn write(&mut self, durability: Durability) -> Result<SqliteTransaction<'_>, Error> {
@@ -222,8 +244,8 @@ fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
         files.trust();
     }
     connection.execute_batch(SETTINGS)?;
-    connection.set_prepared_statement_cache_capacity(64);
-    schema::upgrade(&connection, STEPS)?;
+    connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+    schema::upgrade(&connection, &schema::migrations())?;
     check_integrity(&connection, "PRAGMA integrity_check(access)")?;
     check_consistency(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
@@ -273,10 +295,10 @@ pub(crate) fn check_owner(connection: &Connection, files: &Files) -> Result<usiz
         let message = format!("{path} belongs to another program: move it, or choose another data folder");
         return Err(Error::new(Kind::Other, message));
     }
-    if version > STEPS.len() {
+    if version > LATEST {
         let message = format!(
             "{path} was written by a newer Hubbub (its version is {version}, this server knows {}): install that one",
-            STEPS.len()
+            LATEST
         );
         return Err(Error::new(Kind::Other, message));
     }

@@ -7,6 +7,7 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where the files of one database are.
 #[derive(Debug, Clone)]
@@ -29,6 +30,12 @@ impl Drop for Lock {
 impl Files {
     pub fn new(folder: &Path) -> Files {
         Files { database: folder.join("hubbub.db") }
+    }
+
+    /// Names a new database in memory. All connections of this process can open it.
+    pub fn in_memory() -> Files {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Files { database: format!("file:/hubbub-{}?vfs=memdb", NEXT.fetch_add(1, Ordering::Relaxed)).into() }
     }
 
     fn beside(&self, suffix: &str) -> PathBuf {

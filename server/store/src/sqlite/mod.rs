@@ -3,6 +3,7 @@
 mod check;
 mod counts;
 mod database;
+mod dialect;
 mod files;
 mod reader;
 mod schema;

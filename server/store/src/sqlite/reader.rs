@@ -1,10 +1,13 @@
 //! Reads beside the writer, from any thread. Each call sees one moment of the database and ends quickly.
 
 use super::database::{check_owner, BUSY_TIMEOUT};
+use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use super::schema::ACTIVE_SHIFT;
 use crate::page::Found;
-use crate::{Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Topic};
+use crate::{
+    Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Sql, ToParam, Topic,
+};
 use rusqlite::{params, Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -30,13 +33,15 @@ impl SqliteReader {
     }
 
     pub(crate) fn connect(files: Files) -> Result<SqliteReader, Error> {
-        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let flags =
+            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&files.database, flags).map_err(|error| {
             let path = files.database.display();
             Error::new(Error::from(error).kind, format!("cannot open {path}: is this the data folder?"))
         })?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "mmap_size", 0)?;
+        connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
         Ok(SqliteReader { connection, files })
     }
 
@@ -62,7 +67,23 @@ impl SqliteReader {
     }
 }
 
+impl Sql for SqliteReader {
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
+        dialect::query(&self.connection, sql, params).map_err(|error| self.files.explain(error))
+    }
+
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        dialect::execute(&self.connection, sql, params).map_err(|error| self.files.explain(error))
+    }
+}
+
 impl Reader for SqliteReader {
+    fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error> {
+        self.execute("BEGIN", &[])?;
+        let result = work(self);
+        result.and(self.execute("ROLLBACK", &[]).map(drop))
+    }
+
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error> {
         self.read(|connection| {
             let mut page = Page::default();
@@ -179,7 +200,7 @@ impl Reader for SqliteReader {
 
     fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
         let select =
-            "SELECT id, due_ms, channel, sender, is_json, payload, headers, reply, created_ms, principal FROM schedule
+            "SELECT id, due_ms, channel, sender, is_json, payload, headers, reply, created_ms, principal FROM legacy_schedule
             ORDER BY due_ms, id";
         self.rows(select, |row| {
             let payload = text(row, 5)?.unwrap_or_default();
@@ -228,7 +249,7 @@ impl Reader for SqliteReader {
 
     fn queues(&self, each: &mut dyn FnMut(Queue<'_>, usize)) -> Result<(), Error> {
         let select = "SELECT group_name, pattern, start_ms, used_ms, seen,
-            (SELECT count(*) FROM job WHERE job.queue = queue.id) FROM queue";
+            (SELECT count(*) FROM legacy_job WHERE legacy_job.queue = legacy_queue.id) FROM legacy_queue";
         self.rows(select, |row| {
             let queue = Queue {
                 group: row.get_ref(0)?.as_str()?,
@@ -250,8 +271,8 @@ impl Reader for SqliteReader {
         most: usize,
         bytes: usize,
     ) -> Result<(Vec<Job>, bool), Error> {
-        let select = "SELECT place, attempt, message FROM job
-            WHERE queue = (SELECT id FROM queue WHERE group_name = ?1 AND pattern = ?2) AND place > ?3 ORDER BY place";
+        let select = "SELECT place, attempt, message FROM legacy_job
+            WHERE queue = (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2) AND place > ?3 ORDER BY place";
         self.read(|connection| {
             let mut select = connection.prepare_cached(select)?;
             let mut rows = select.query(params![group, pattern, after as i64])?;

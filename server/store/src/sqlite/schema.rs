@@ -1,163 +1,28 @@
 //! The tables, and how files of older versions get them. Called when the writer opens a file.
 
+use super::dialect::translate_migration;
+use crate::migrations::SHARED;
 use rusqlite::{Connection, Result};
 
 /// In the file's header, so that the file is recognised: `Hubb`.
 pub const APPLICATION_ID: i32 = 0x4875_6262;
 
-/// What makes each version out of the one before. A step is never changed once it was released: add another.
-pub const STEPS: &[&str] = &[VERSION_1, VERSION_2, VERSION_3, VERSION_4];
+/// The migrations that precede [`SHARED`].
+const OWN: &[&str] = &[
+    include_str!("../../migrations/sqlite/v1.sql"),
+    include_str!("../../migrations/sqlite/v2.sql"),
+    include_str!("../../migrations/sqlite/v3.sql"),
+    include_str!("../../migrations/sqlite/v4.sql"),
+    include_str!("../../migrations/sqlite/v5.sql"),
+];
 
-/// - `server` has one row. `last_place` is that of channels that are gone; the others have their own.
-/// - `channel`: `messages` and `bytes` are what the table `message` has of it. `name` is null when it was deleted and
-///   its messages are still to be removed. `active` is `last_place >> ACTIVE_SHIFT`: it changes rarely, so its index
-///   costs nothing, and finds the channels that have something new.
-/// - `message`: the payload is last, so that the other columns are read without it. Its rows are in the order of writing,
-///   and only the index is in that of channels. So the messages of many channels that are committed together are in few
-///   pages: without that, a commit writes twice as much.
-/// - `queue`: the groups with acknowledgement. Messages up to `seen` are done, or in `job`.
-/// - `job`: what they still have to do. `message` is the JSON of [`hubbub_shared::event::Message`].
-const VERSION_1: &str = "
-CREATE TABLE server (
-    number INTEGER NOT NULL,
-    last_place INTEGER NOT NULL
-) STRICT;
-INSERT INTO server VALUES (random() & 65535, 0);
+/// The version of a file with all migrations.
+pub const LATEST: usize = OWN.len() + SHARED.len();
 
-CREATE TABLE channel (
-    id INTEGER PRIMARY KEY,
-    name TEXT UNIQUE,
-    last_seq INTEGER NOT NULL DEFAULT 0,
-    published INTEGER NOT NULL DEFAULT 0,
-    messages INTEGER NOT NULL DEFAULT 0,
-    bytes INTEGER NOT NULL DEFAULT 0,
-    last_place INTEGER NOT NULL DEFAULT 0,
-    active INTEGER NOT NULL DEFAULT 0,
-    created_ms INTEGER NOT NULL,
-    stays INTEGER NOT NULL DEFAULT 0,
-    kept INTEGER NOT NULL DEFAULT 0,
-    keep_ms INTEGER,
-    keep_bytes INTEGER,
-    topic TEXT,
-    topic_by TEXT,
-    topic_at_ms INTEGER,
-    deleted_ms INTEGER
-) STRICT;
-CREATE INDEX channel_active ON channel (active);
-CREATE INDEX channel_kept ON channel (id) WHERE kept;
-
-CREATE TABLE origin (
-    id INTEGER PRIMARY KEY,
-    name TEXT NOT NULL UNIQUE,
-    server INTEGER -- its number, if that is another server, whose messages were imported
-) STRICT;
-
-CREATE TABLE message (
-    channel INTEGER NOT NULL,
-    place INTEGER NOT NULL,
-    seq INTEGER NOT NULL,
-    origin INTEGER NOT NULL,
-    at_ms INTEGER NOT NULL,
-    sender TEXT NOT NULL,
-    headers TEXT,
-    reply TEXT,
-    is_json INTEGER NOT NULL,
-    payload TEXT NOT NULL,
-    PRIMARY KEY (channel, place)
-) STRICT;
-
-CREATE TABLE once (
-    channel INTEGER NOT NULL,
-    stem TEXT NOT NULL, -- of the publisher's keys, without their numbers
-    number INTEGER NOT NULL,
-    count INTEGER NOT NULL,
-    seq INTEGER NOT NULL,
-    place INTEGER NOT NULL,
-    at_ms INTEGER NOT NULL,
-    PRIMARY KEY (channel, stem, number)
-) STRICT, WITHOUT ROWID;
-CREATE INDEX once_at ON once (at_ms);
-
-CREATE TABLE schedule (
-    id INTEGER PRIMARY KEY,
-    due_ms INTEGER NOT NULL,
-    created_ms INTEGER NOT NULL,
-    channel TEXT NOT NULL,
-    sender TEXT NOT NULL,
-    headers TEXT,
-    reply TEXT,
-    is_json INTEGER NOT NULL,
-    payload TEXT NOT NULL
-) STRICT;
-
-CREATE TABLE queue (
-    id INTEGER PRIMARY KEY,
-    group_name TEXT NOT NULL,
-    pattern TEXT NOT NULL,
-    start_ms INTEGER NOT NULL,
-    used_ms INTEGER NOT NULL,
-    seen INTEGER NOT NULL,
-    UNIQUE (group_name, pattern)
-) STRICT;
-CREATE TABLE job (
-    queue INTEGER NOT NULL,
-    place INTEGER NOT NULL,
-    attempt INTEGER NOT NULL,
-    message TEXT NOT NULL,
-    PRIMARY KEY (queue, place)
-) STRICT, WITHOUT ROWID;
-
--- For people: SELECT * FROM history WHERE channel = 'ops' ORDER BY id;
--- In a channel with millions of messages, ORDER BY place is quick: it has an index.
-CREATE VIEW history AS
-SELECT
-    substr(digits, 1 + ms / 56800235584 % 62, 1) || substr(digits, 1 + ms / 916132832 % 62, 1)
-        || substr(digits, 1 + ms / 14776336 % 62, 1) || substr(digits, 1 + ms / 238328 % 62, 1)
-        || substr(digits, 1 + ms / 3844 % 62, 1) || substr(digits, 1 + ms / 62 % 62, 1)
-        || substr(digits, 1 + ms % 62, 1) || substr(digits, 1 + rest / 14776336 % 62, 1)
-        || substr(digits, 1 + rest / 238328 % 62, 1) || substr(digits, 1 + rest / 3844 % 62, 1)
-        || substr(digits, 1 + rest / 62 % 62, 1) || substr(digits, 1 + rest % 62, 1) AS id,
-    strftime('%Y-%m-%dT%H:%M:%fZ', at_ms / 1000.0, 'unixepoch') AS time,
-    name AS channel, sender, message, headers, reply, seq, origin, place
-FROM (
-    SELECT channel.name, sender, headers, reply, seq, origin.name AS origin, place, at_ms,
-        place >> 13 AS ms, (place & 8191) << 16 | ifnull(origin.server, server.number) AS rest,
-        '0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz' AS digits,
-        CASE WHEN is_json AND substr(payload, 1, 1) = char(34) THEN json_extract(payload, '$') ELSE payload END
-            AS message
-    FROM channel
-    JOIN message ON message.channel = channel.id
-    JOIN origin ON origin.id = message.origin
-    JOIN server
-    WHERE channel.name IS NOT NULL
-);
-";
-
-/// `access`: what admins have decided, by key. `entry` is JSON, and null if it was deleted.
-const VERSION_2: &str = "
-CREATE TABLE access (
-    key TEXT PRIMARY KEY,
-    at_ms INTEGER NOT NULL,
-    entry TEXT
-) STRICT, WITHOUT ROWID;
-";
-
-/// Messages from PostgreSQL have one origin, and the ids of several servers.
-const VERSION_3: &str = "
-CREATE TABLE old_origin AS SELECT * FROM origin;
-DROP TABLE origin;
-CREATE TABLE origin (
-    id INTEGER PRIMARY KEY,
-    name TEXT NOT NULL,
-    server INTEGER, -- its number, if that is another server, whose messages were imported
-    UNIQUE (name, server)
-) STRICT;
-INSERT INTO origin SELECT * FROM old_origin;
-DROP TABLE old_origin;
-";
-
-/// Schedules record their principal, as JSON, so that they can be authorized when they are due.
-const VERSION_4: &str = "ALTER TABLE schedule ADD COLUMN principal TEXT NOT NULL DEFAULT 'null';";
+/// Returns all migrations, in order.
+pub fn migrations() -> Vec<String> {
+    OWN.iter().map(|&sql| sql.to_owned()).chain(SHARED.iter().copied().map(translate_migration)).collect()
+}
 
 /// Turns a place into `active`: a value lasts for 70 minutes.
 pub const ACTIVE_SHIFT: u32 = 13 + 22;
@@ -170,7 +35,7 @@ pub fn version(connection: &Connection) -> Result<usize> {
 }
 
 /// Brings a file to the last version, each step as one transaction.
-pub fn upgrade(connection: &Connection, steps: &[&str]) -> Result<()> {
+pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<()> {
     for (version, step) in steps.iter().enumerate().skip(version(connection)?) {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;
@@ -200,12 +65,12 @@ mod tests {
     #[test]
     fn a_file_of_version_1_is_upgraded_and_keeps_its_messages() {
         let connection = Connection::open_in_memory().unwrap();
-        upgrade(&connection, &STEPS[..1]).unwrap();
+        upgrade(&connection, &migrations()[..1]).unwrap();
         let old = "INSERT INTO channel (id, name, created_ms) VALUES (1, 'ops', 5);
             INSERT INTO origin (id, name) VALUES (1, 'alpha-1');
             INSERT INTO message VALUES (1, 8192, 1, 1, 1, 'ann', NULL, NULL, 0, 'hello');";
         connection.execute_batch(old).unwrap();
-        let steps = [STEPS, &[NEXT]].concat();
+        let steps = [migrations(), vec![NEXT.to_owned()]].concat();
         upgrade(&connection, &steps).unwrap();
         upgrade(&connection, &steps).unwrap();
         assert_eq!(
@@ -217,9 +82,9 @@ mod tests {
     #[test]
     fn a_step_that_fails_changes_nothing() {
         let connection = Connection::open_in_memory().unwrap();
-        upgrade(&connection, STEPS).unwrap();
-        let steps = [STEPS, &["DROP VIEW history; DROP TABLE absent"]].concat();
+        upgrade(&connection, &migrations()).unwrap();
+        let steps = [migrations(), vec!["DROP VIEW history; DROP TABLE absent".to_owned()]].concat();
         assert!(upgrade(&connection, &steps).is_err());
-        assert_eq!((version(&connection), messages(&connection)), (Ok(STEPS.len()), vec![]));
+        assert_eq!((version(&connection), messages(&connection)), (Ok(LATEST), vec![]));
     }
 }

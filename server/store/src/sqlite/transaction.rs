@@ -1,8 +1,9 @@
 //! Everything that can be written, in one transaction.
 
 use super::counts::{Channels, Counts};
+use super::dialect;
 use super::files::Files;
-use crate::{Channel, Error, Kind, Payload, Queue, Record, Schedule, Taken, Transaction};
+use crate::{Channel, Error, Kind, Payload, Queue, Record, Row, Schedule, Sql, Taken, ToParam, Transaction};
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::ops::Range;
 
@@ -155,6 +156,16 @@ impl<'a> SqliteTransaction<'a> {
     }
 }
 
+impl Sql for SqliteTransaction<'_> {
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+        self.part(|this| dialect::query(this.connection, sql, params))
+    }
+
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        self.part(|this| dialect::execute(this.connection, sql, params))
+    }
+}
+
 impl Transaction for SqliteTransaction<'_> {
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
         self.add(channel, record, |counts| {
@@ -257,6 +268,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn delete_channel(&mut self, name: &str, at_ms: i64) -> Result<(), Error> {
+        crate::repository::delete_channel_dependents(self, name)?;
         self.part(|this| {
             let last_seq = this.abandon(name)?;
             let insert =
@@ -339,7 +351,7 @@ impl Transaction for SqliteTransaction<'_> {
         let (is_json, payload) = columns(payload);
         self.part(|this| {
             let mut insert = this.connection.prepare_cached(
-                "INSERT OR REPLACE INTO schedule
+                "INSERT OR REPLACE INTO legacy_schedule
                  (id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
                  VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
             )?;
@@ -352,7 +364,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn remove_schedule(&mut self, id: u64) -> Result<bool, Error> {
-        let delete = "DELETE FROM schedule WHERE id = ?1";
+        let delete = "DELETE FROM legacy_schedule WHERE id = ?1";
         self.part(|this| Ok(this.connection.prepare_cached(delete)?.execute([id as i64])? > 0))
     }
 
@@ -384,7 +396,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error> {
         let Queue { group, pattern, start_ms, used_ms, seen } = *queue;
         self.part(|this| {
-            let insert = "INSERT INTO queue (group_name, pattern, start_ms, used_ms, seen) VALUES (?1, ?2, ?3, ?4, ?5)
+            let insert = "INSERT INTO legacy_queue (group_name, pattern, start_ms, used_ms, seen) VALUES (?1, ?2, ?3, ?4, ?5)
                 ON CONFLICT (group_name, pattern) DO UPDATE SET start_ms = ?3, used_ms = ?4, seen = ?5 RETURNING id";
             let mut insert = this.connection.prepare_cached(insert)?;
             insert.query_row(params![group, pattern, start_ms, used_ms, seen as i64], |row| row.get(0))
@@ -394,7 +406,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn set_job(&mut self, queue: i64, place: u64, attempt: u32, message: &str) -> Result<(), Error> {
         self.part(|this| {
             let insert =
-                "INSERT OR REPLACE INTO job (queue, place, attempt, message) VALUES (?1, ?2, ?3, ?4)";
+                "INSERT OR REPLACE INTO legacy_job (queue, place, attempt, message) VALUES (?1, ?2, ?3, ?4)";
             this.connection.prepare_cached(insert)?.execute(params![
                 queue,
                 place as i64,
@@ -407,7 +419,7 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn remove_job(&mut self, queue: i64, place: u64) -> Result<(), Error> {
         self.part(|this| {
-            let delete = "DELETE FROM job WHERE queue = ?1 AND place = ?2";
+            let delete = "DELETE FROM legacy_job WHERE queue = ?1 AND place = ?2";
             this.connection.prepare_cached(delete)?.execute([queue, place as i64])?;
             Ok(())
         })
@@ -415,9 +427,9 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error> {
         self.part(|this| {
-            let jobs = "DELETE FROM job WHERE queue IN (SELECT id FROM queue WHERE group_name = ?1 AND pattern = ?2)";
+            let jobs = "DELETE FROM legacy_job WHERE queue IN (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2)";
             this.connection.prepare_cached(jobs)?.execute([group, pattern])?;
-            let queue = "DELETE FROM queue WHERE group_name = ?1 AND pattern = ?2";
+            let queue = "DELETE FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2";
             this.connection.prepare_cached(queue)?.execute([group, pattern])?;
             Ok(())
         })

@@ -1,0 +1,18 @@
+//! The schema, as a sequence of migrations. A released migration never changes: append another one.
+//!
+//! The files in `migrations/` are PostgreSQL, and run on SQLite after the translations of [`crate::sql`]. Use the types
+//! `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and `BIGSERIAL PRIMARY KEY` for an id that is never reused. They follow the
+//! migrations in `migrations/sqlite/` and `migrations/postgres/`, which create the history tables.
+
+/// The migrations that both databases share.
+pub(crate) const SHARED: &[&str] = &[
+    include_str!("../migrations/002_queue.sql"),
+    // Append here.
+];
+
+/// The tables with durable state that [`SHARED`] creates, parents first. [`crate::copy`] copies them.
+#[allow(dead_code)]
+pub(crate) const TABLES: &[&str] = &[
+    "queue", "job",
+    // Append here.
+];

@@ -1,0 +1,69 @@
+//! Converts between the values of [`crate::sql`] and PostgreSQL's types.
+
+use crate::{Error, Kind, Param, Row, Value};
+use std::borrow::Cow;
+use tokio_postgres::types::{to_sql_checked, FromSql, IsNull, ToSql, Type};
+use tokio_util::bytes::BytesMut;
+
+type Converted<T> = Result<T, Box<dyn std::error::Error + Sync + Send>>;
+
+impl ToSql for Param<'_> {
+    fn to_sql(&self, ty: &Type, out: &mut BytesMut) -> Converted<IsNull> {
+        match *self {
+            Param::Null => Ok(IsNull::Yes),
+            Param::Int(number) if *ty == Type::BOOL => (number != 0).to_sql(ty, out),
+            Param::Int(number) if *ty == Type::INT4 => i32::try_from(number)?.to_sql(ty, out),
+            Param::Int(number) => number.to_sql_checked(ty, out),
+            Param::Text(text) => without_nul(text).to_sql_checked(ty, out),
+            Param::Bytes(bytes) => bytes.to_sql_checked(ty, out),
+            Param::Ints(list) => list.to_sql_checked(ty, out),
+            Param::Texts(list) => {
+                list.iter().map(|text| without_nul(text)).collect::<Vec<_>>().to_sql_checked(ty, out)
+            }
+        }
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    to_sql_checked!();
+}
+
+/// PostgreSQL rejects U+0000, which would fail everybody else's writes in the same transaction.
+fn without_nul(text: &str) -> Cow<'_, str> {
+    if text.contains('\0') {
+        text.replace('\0', "\u{fffd}").into()
+    } else {
+        text.into()
+    }
+}
+
+impl<'a> FromSql<'a> for Value {
+    fn from_sql(ty: &Type, raw: &'a [u8]) -> Converted<Value> {
+        Ok(match *ty {
+            Type::BOOL => Value::Int(bool::from_sql(ty, raw)?.into()),
+            Type::INT4 => Value::Int(i32::from_sql(ty, raw)?.into()),
+            Type::INT8 => Value::Int(i64::from_sql(ty, raw)?),
+            Type::TEXT | Type::NAME => Value::Text(String::from_sql(ty, raw)?),
+            Type::BYTEA => Value::Bytes(raw.to_vec()),
+            _ => return Err(format!("the type {ty} is not supported; cast it to BIGINT or TEXT").into()),
+        })
+    }
+
+    fn from_sql_null(_: &Type) -> Converted<Value> {
+        Ok(Value::Null)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+}
+
+pub(super) fn decode(row: &tokio_postgres::Row) -> Result<Row, Error> {
+    let values: Result<_, _> = (0..row.len()).map(|index| row.try_get(index)).collect();
+    values.map(Row).map_err(|error| {
+        let source = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+        Error::new(Kind::Other, format!("{error}: {source}"))
+    })
+}

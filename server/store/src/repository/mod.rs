@@ -1,0 +1,16 @@
+//! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
+
+pub mod queue;
+
+use crate::{Error, Sql};
+
+/// Deletes the rows that belong to a channel. Runs in the transaction that deletes the channel.
+pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    queue::delete_by_channel(sql, channel)?;
+    Ok(())
+}
+
+/// Excludes other servers that call this until the transaction ends.
+pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
+    sql.query_one("SELECT origin FROM hub FOR UPDATE", &[]).map(drop)
+}

@@ -1,0 +1,275 @@
+//! The durable queue: jobs that any server claims with a lease.
+//!
+//! Claiming a job moves its due time to the end of the lease, so the job of a failed consumer becomes due again by
+//! itself. Each claim increments the job's fencing token, which invalidates all earlier leases. A timer is a job with a
+//! key and a due time. All times come from the database clock.
+
+use crate::{Error, Param, Row, Sql, ToParam};
+use std::time::Duration;
+
+/// The bytes that a job is charged besides its metadata and payload. An estimate of its row and index entries.
+pub const JOB_OVERHEAD: usize = 256;
+
+/// The id of a queue. It is never reused.
+pub type QueueId = i64;
+
+/// A job to enqueue.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NewJob<'a> {
+    /// Identifies the job within its queue. The job replaces one with the same key.
+    pub key: Option<&'a str>,
+    /// The account or tenant that the job is charged to.
+    pub owner: Option<&'a str>,
+    /// The channel whose deletion deletes the job.
+    pub channel: Option<&'a str>,
+    /// When the job becomes due, in milliseconds since the Unix epoch. `None` is now.
+    pub due_ms: Option<i64>,
+    /// The number of attempts made so far.
+    pub attempts: u32,
+    /// Text for the consumer, usually JSON.
+    pub metadata: &'a str,
+    /// Bytes for the consumer.
+    pub payload: &'a [u8],
+}
+
+impl NewJob<'_> {
+    /// Returns the bytes that the job counts in [`Usage`].
+    pub fn bytes(&self) -> usize {
+        JOB_OVERHEAD + self.metadata.len() + self.payload.len()
+    }
+}
+
+/// A stored job. The fields are those of [`NewJob`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Job {
+    /// The latest lease.
+    pub lease: Lease,
+    /// The key within its queue.
+    pub key: Option<String>,
+    /// The account or tenant that it is charged to.
+    pub owner: Option<String>,
+    /// The channel whose deletion deletes it.
+    pub channel: Option<String>,
+    /// When it was enqueued, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// When it is due, or when its lease expires, in milliseconds since the Unix epoch.
+    pub due_ms: i64,
+    /// The number of times that it was claimed, including this one.
+    pub attempts: u32,
+    /// Text for the consumer.
+    pub metadata: String,
+    /// Bytes for the consumer.
+    pub payload: Vec<u8>,
+}
+
+/// The right to complete a job. It is valid until the job is claimed again, replaced, released or deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Lease {
+    /// The id of the job. Ids ascend in the order of enqueuing, and are never reused.
+    pub job: i64,
+    /// The fencing token.
+    pub fence: i64,
+}
+
+/// The limits of one claim.
+#[derive(Debug, Clone, Copy)]
+pub struct Claim {
+    /// The maximum number of jobs.
+    pub jobs: usize,
+    /// Their maximum total size in bytes. The first job may exceed it.
+    pub bytes: usize,
+    /// The duration of the leases.
+    pub lease: Duration,
+}
+
+/// The size of a set of jobs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The number of jobs.
+    pub jobs: usize,
+    /// The sum of their [`NewJob::bytes`].
+    pub bytes: usize,
+}
+
+/// The columns that [`decode`] expects.
+macro_rules! columns {
+    () => {
+        "id, fence, key, owner, channel, created_ms, due_ms, attempts, metadata, payload"
+    };
+}
+
+/// Returns the queue with this name, and creates it if necessary.
+pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
+    if let Some(id) = find(sql, name)? {
+        return Ok(id);
+    }
+    let insert =
+        "INSERT INTO queue (name) VALUES ($1) ON CONFLICT (name) DO UPDATE SET name = $1 RETURNING id";
+    sql.query_one(insert, &[&name])?.get(0)
+}
+
+/// Returns the queue with this name, if it exists.
+pub fn find(sql: &mut dyn Sql, name: &str) -> Result<Option<QueueId>, Error> {
+    sql.query_opt("SELECT id FROM queue WHERE name = $1", &[&name])?.map(|row| row.get(0)).transpose()
+}
+
+/// Deletes a queue with its jobs. Returns whether it existed.
+pub fn delete(sql: &mut dyn Sql, queue: QueueId) -> Result<bool, Error> {
+    Ok(sql.execute("DELETE FROM queue WHERE id = $1", &[&queue])? > 0)
+}
+
+/// Adds jobs to a queue. Does nothing if the queue was deleted.
+pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result<(), Error> {
+    let insert =
+        "INSERT INTO job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9 FROM queue WHERE id = $1
+        ON CONFLICT (queue, key) WHERE key IS NOT NULL DO UPDATE
+        SET owner = excluded.owner, channel = excluded.channel, created_ms = excluded.created_ms,
+            due_ms = excluded.due_ms, is_leased = false, fence = job.fence + 1, attempts = excluded.attempts,
+            bytes = excluded.bytes, metadata = excluded.metadata, payload = excluded.payload";
+    let rows = jobs.iter().map(|job| {
+        vec![
+            Param::Int(queue),
+            job.key.to_param(),
+            job.owner.to_param(),
+            job.channel.to_param(),
+            job.due_ms.to_param(),
+            job.attempts.to_param(),
+            Param::Int(job.bytes() as i64),
+            Param::Text(job.metadata),
+            Param::Bytes(job.payload),
+        ]
+    });
+    sql.execute_many(insert, &rows.collect::<Vec<_>>()).map(drop)
+}
+
+/// Leases the jobs that have been due longest, and returns them in that order.
+pub fn claim(sql: &mut dyn Sql, queue: QueueId, claim: Claim) -> Result<Vec<Job>, Error> {
+    let select = "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
+        ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED";
+    let (mut ids, mut bytes) = (Vec::<i64>::new(), 0);
+    for row in sql.query(select, &[&queue, &claim.jobs])? {
+        bytes += row.get::<usize>(1)?;
+        if bytes > claim.bytes && !ids.is_empty() {
+            break;
+        }
+        ids.push(row.get(0)?);
+    }
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let update = concat!(
+        "UPDATE job SET due_ms = now_ms() + $2, is_leased = true, fence = fence + 1, attempts = attempts + 1
+        WHERE id = ANY($1) RETURNING ",
+        columns!()
+    );
+    let rows = sql.query(update, &[&ids, &millis(claim.lease)])?;
+    let mut jobs = rows.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+    jobs.sort_by_cached_key(|job| ids.iter().position(|id| *id == job.lease.job));
+    Ok(jobs)
+}
+
+/// Deletes completed jobs. Returns for each lease whether it was still valid.
+pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
+    for_leases(sql, "DELETE FROM job WHERE id = $1 AND fence = $2", leases, None)
+}
+
+/// Ends leases after a failed attempt. The jobs are due after `delay`, or regain their position if it is zero.
+/// Returns for each lease whether it was still valid.
+pub fn nack(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<Vec<bool>, Error> {
+    let update = "UPDATE job SET is_leased = false, fence = fence + 1,
+            due_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3 ELSE created_ms END
+        WHERE id = $1 AND fence = $2";
+    for_leases(sql, update, leases, Some(delay))
+}
+
+/// Ends leases without counting an attempt. Returns for each lease whether it was still valid.
+pub fn release(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
+    let update =
+        "UPDATE job SET is_leased = false, fence = fence + 1, attempts = attempts - 1, due_ms = created_ms
+        WHERE id = $1 AND fence = $2";
+    for_leases(sql, update, leases, None)
+}
+
+/// Renews leases for `duration` from now. Returns for each lease whether it was still valid.
+pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<Vec<bool>, Error> {
+    let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = $1 AND fence = $2";
+    for_leases(sql, update, leases, Some(duration))
+}
+
+/// Returns the job with a key.
+pub fn get(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<Option<Job>, Error> {
+    let select = concat!("SELECT ", columns!(), " FROM job WHERE queue = $1 AND key = $2");
+    sql.query_opt(select, &[&queue, &key])?.as_ref().map(decode).transpose()
+}
+
+/// Deletes the job with a key, even if it is leased. Returns whether it existed.
+pub fn cancel(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
+    Ok(sql.execute("DELETE FROM job WHERE queue = $1 AND key = $2", &[&queue, &key])? > 0)
+}
+
+/// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
+pub fn list(sql: &mut dyn Sql, queue: QueueId, after: (i64, i64), limit: usize) -> Result<Vec<Job>, Error> {
+    let select = concat!(
+        "SELECT ",
+        columns!(),
+        " FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4"
+    );
+    sql.query(select, &[&queue, &after.0, &after.1, &limit])?.iter().map(decode).collect()
+}
+
+/// Returns the time until the next job is due: zero if one is due now, and `None` if the queue is empty.
+pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, Error> {
+    let row = sql.query_one("SELECT min(due_ms) - now_ms() FROM job WHERE queue = $1", &[&queue])?;
+    Ok(row.get::<Option<i64>>(0)?.map(|ms| Duration::from_millis(ms.max(0) as u64)))
+}
+
+/// Returns the size of an owner's jobs in a queue. The cost is linear in their number.
+pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Error> {
+    let select =
+        "SELECT count(*), CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE owner = $1 AND queue = $2";
+    let row = sql.query_one(select, &[&owner, &queue])?;
+    Ok(Usage { jobs: row.get(0)?, bytes: row.get(1)? })
+}
+
+/// Deletes an owner's jobs in all queues, and returns their number.
+pub fn delete_by_owner(sql: &mut dyn Sql, owner: &str) -> Result<u64, Error> {
+    sql.execute("DELETE FROM job WHERE owner = $1", &[&owner])
+}
+
+pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
+    sql.execute("DELETE FROM job WHERE channel = $1", &[&channel])
+}
+
+fn for_leases(
+    sql: &mut dyn Sql,
+    statement: &'static str,
+    leases: &[Lease],
+    duration: Option<Duration>,
+) -> Result<Vec<bool>, Error> {
+    let params = |lease: &Lease| {
+        [lease.job, lease.fence].into_iter().chain(duration.map(millis)).map(Param::Int).collect()
+    };
+    let changed = sql.execute_many(statement, &leases.iter().map(params).collect::<Vec<_>>())?;
+    Ok(changed.into_iter().map(|rows| rows > 0).collect())
+}
+
+/// Converts to milliseconds, low enough to be added to a timestamp.
+fn millis(duration: Duration) -> i64 {
+    duration.as_millis().min(1 << 60) as i64
+}
+
+fn decode(row: &Row) -> Result<Job, Error> {
+    Ok(Job {
+        lease: Lease { job: row.get(0)?, fence: row.get(1)? },
+        key: row.get(2)?,
+        owner: row.get(3)?,
+        channel: row.get(4)?,
+        created_ms: row.get(5)?,
+        due_ms: row.get(6)?,
+        attempts: row.get(7)?,
+        metadata: row.get(8)?,
+        payload: row.get(9)?,
+    })
+}

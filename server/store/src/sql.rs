@@ -1,0 +1,183 @@
+//! Statements that are written once and run on both databases.
+//!
+//! Statements use PostgreSQL's syntax, restricted to what SQLite also understands, with parameters `$1`, `$2`, and so on.
+//! Three constructs are translated for SQLite:
+//!
+//! | construct | meaning |
+//! |---|---|
+//! | `= ANY($1)` | membership in a list parameter |
+//! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks; SQLite has one writer at a time and needs none |
+//! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
+//!
+//! PostgreSQL runs transactions at `READ COMMITTED`, so lock the rows that a decision depends on. It also needs a cast
+//! around sums, `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in text: store payloads as bytes.
+
+use crate::{Error, Kind};
+
+/// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can only be rolled back.
+pub trait Sql {
+    /// Runs a statement and returns its rows.
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error>;
+
+    /// Runs a statement that returns no rows, and returns the number of rows that it changed.
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error>;
+
+    /// Runs a statement once per parameter list, in one round trip, and returns the rows changed by each run.
+    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+        let run = |row: &Vec<Param<'_>>| {
+            self.execute(sql, &row.iter().map(|param| param as &dyn ToParam).collect::<Vec<_>>())
+        };
+        rows.iter().map(run).collect()
+    }
+
+    /// Runs a statement and returns its first row, if any.
+    fn query_opt(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Option<Row>, Error> {
+        Ok(self.query(sql, params)?.into_iter().next())
+    }
+
+    /// Runs a statement and returns its first row. Fails with [`Kind::Damaged`] if there is none.
+    fn query_one(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Row, Error> {
+        let row = self.query_opt(sql, params)?;
+        row.ok_or_else(|| Error::new(Kind::Damaged, format!("a required row is missing: {sql}")))
+    }
+}
+
+/// A borrowed statement parameter.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Param<'a> {
+    /// `NULL`.
+    Null,
+    /// A `BIGINT`, an `INTEGER`, or a `BOOLEAN` as 0 or 1.
+    Int(i64),
+    /// `TEXT`. PostgreSQL stores U+0000 as U+FFFD.
+    Text(&'a str),
+    /// `BYTEA`.
+    Bytes(&'a [u8]),
+    /// A list of `BIGINT` for `= ANY($n)`.
+    Ints(&'a [i64]),
+    /// A list of `TEXT` for `= ANY($n)`.
+    Texts(&'a [String]),
+}
+
+/// Converts a value to a statement parameter.
+pub trait ToParam {
+    /// Borrows the value as a parameter.
+    fn to_param(&self) -> Param<'_>;
+}
+
+macro_rules! to_param {
+    ($($type:ty => |$value:ident| $param:expr;)*) => {
+        $(impl ToParam for $type {
+            fn to_param(&self) -> Param<'_> {
+                let $value = self;
+                $param
+            }
+        })*
+    };
+}
+
+to_param! {
+    Param<'_> => |param| *param;
+    i64 => |number| Param::Int(*number);
+    u32 => |number| Param::Int((*number).into());
+    u16 => |number| Param::Int((*number).into());
+    bool => |flag| Param::Int((*flag).into());
+    // Counts and limits saturate. Cast a hash or a random number to `i64` instead.
+    u64 => |number| Param::Int(i64::try_from(*number).unwrap_or(i64::MAX));
+    usize => |number| Param::Int(i64::try_from(*number).unwrap_or(i64::MAX));
+    str => |text| Param::Text(text);
+    String => |text| Param::Text(text);
+    [u8] => |bytes| Param::Bytes(bytes);
+    Vec<u8> => |bytes| Param::Bytes(bytes);
+    [i64] => |list| Param::Ints(list);
+    Vec<i64> => |list| Param::Ints(list);
+    [String] => |list| Param::Texts(list);
+    Vec<String> => |list| Param::Texts(list);
+    Value => |value| match value {
+        Value::Null => Param::Null,
+        Value::Int(number) => Param::Int(*number),
+        Value::Text(text) => Param::Text(text),
+        Value::Bytes(bytes) => Param::Bytes(bytes),
+    };
+}
+
+impl<T: ToParam + ?Sized> ToParam for &T {
+    fn to_param(&self) -> Param<'_> {
+        T::to_param(self)
+    }
+}
+
+impl<T: ToParam> ToParam for Option<T> {
+    fn to_param(&self) -> Param<'_> {
+        self.as_ref().map_or(Param::Null, T::to_param)
+    }
+}
+
+/// The value of one column.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Value {
+    /// `NULL`.
+    Null,
+    /// An integer, or a `BOOLEAN` as 0 or 1.
+    Int(i64),
+    /// `TEXT`.
+    Text(String),
+    /// `BYTEA`.
+    Bytes(Vec<u8>),
+}
+
+/// One row of a result.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Row(pub Vec<Value>);
+
+impl Row {
+    /// Returns a column by its index, starting at 0.
+    ///
+    /// # Errors
+    /// [`Kind::Damaged`] if the column is missing, or has another type or range.
+    pub fn get<'a, T: FromValue<'a>>(&'a self, index: usize) -> Result<T, Error> {
+        self.0.get(index).and_then(T::from_value).ok_or_else(|| {
+            let message = format!("column {index} of a row is not a valid {}", std::any::type_name::<T>());
+            Error::new(Kind::Damaged, message)
+        })
+    }
+}
+
+/// Converts the value of a column.
+pub trait FromValue<'a>: Sized {
+    /// Returns `None` if the value has another type or is out of range.
+    fn from_value(value: &'a Value) -> Option<Self>;
+}
+
+macro_rules! from_value {
+    ($($type:ty => $pattern:pat => $result:expr;)*) => {
+        $(impl<'a> FromValue<'a> for $type {
+            fn from_value(value: &'a Value) -> Option<Self> {
+                let $pattern = value else { return None };
+                $result
+            }
+        })*
+    };
+}
+
+from_value! {
+    i64 => Value::Int(number) => Some(*number);
+    u64 => Value::Int(number) => (*number).try_into().ok();
+    u32 => Value::Int(number) => (*number).try_into().ok();
+    u16 => Value::Int(number) => (*number).try_into().ok();
+    usize => Value::Int(number) => (*number).try_into().ok();
+    bool => Value::Int(number) => Some(*number != 0);
+    &'a str => Value::Text(text) => Some(text);
+    String => Value::Text(text) => Some(text.clone());
+    &'a [u8] => Value::Bytes(bytes) => Some(bytes);
+    Vec<u8> => Value::Bytes(bytes) => Some(bytes.clone());
+}
+
+impl<'a, T: FromValue<'a>> FromValue<'a> for Option<T> {
+    fn from_value(value: &'a Value) -> Option<Self> {
+        match value {
+            Value::Null => Some(None),
+            value => T::from_value(value).map(Some),
+        }
+    }
+}

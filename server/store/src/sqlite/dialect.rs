@@ -1,0 +1,76 @@
+//! Runs the shared statements of [`crate::sql`] on SQLite.
+
+use crate::{Param, Row, ToParam, Value};
+use rusqlite::types::{Null, ValueRef};
+use rusqlite::{CachedStatement, Connection, Result};
+
+/// The number of prepared statements that a connection caches: more than the crate has.
+pub(super) const CACHED_STATEMENTS: usize = 256;
+
+pub(super) fn query(connection: &Connection, sql: &str, params: &[&dyn ToParam]) -> Result<Vec<Row>> {
+    let mut statement = bind(connection, sql, params)?;
+    let columns = statement.column_count();
+    let decode = |row: &rusqlite::Row<'_>| {
+        let column = |index| {
+            Ok(match row.get_ref(index)? {
+                ValueRef::Null => Value::Null,
+                ValueRef::Text(_) => Value::Text(row.get(index)?),
+                ValueRef::Blob(bytes) => Value::Bytes(bytes.to_vec()),
+                ValueRef::Integer(_) | ValueRef::Real(_) => Value::Int(row.get(index)?),
+            })
+        };
+        (0..columns).map(column).collect::<Result<_>>().map(Row)
+    };
+    let rows = statement.raw_query().mapped(decode).collect();
+    rows
+}
+
+pub(super) fn execute(connection: &Connection, sql: &str, params: &[&dyn ToParam]) -> Result<u64> {
+    Ok(bind(connection, sql, params)?.raw_execute()? as u64)
+}
+
+fn bind<'c>(connection: &'c Connection, sql: &str, params: &[&dyn ToParam]) -> Result<CachedStatement<'c>> {
+    let mut statement = connection.prepare_cached(&translate(sql))?;
+    for (index, param) in (1_usize..).zip(params) {
+        match param.to_param() {
+            Param::Null => statement.raw_bind_parameter(index, Null),
+            Param::Int(number) => statement.raw_bind_parameter(index, number),
+            Param::Text(text) => statement.raw_bind_parameter(index, text),
+            Param::Bytes(bytes) => statement.raw_bind_parameter(index, bytes),
+            Param::Ints(list) => statement.raw_bind_parameter(index, serde_json::json!(list).to_string()),
+            Param::Texts(list) => statement.raw_bind_parameter(index, serde_json::json!(list).to_string()),
+        }?;
+    }
+    Ok(statement)
+}
+
+/// Translates a shared statement.
+fn translate(sql: &str) -> String {
+    let sql = sql
+        .replace("FOR UPDATE SKIP LOCKED", "")
+        .replace("FOR UPDATE", "")
+        .replace("now_ms()", "CAST(unixepoch('subsec') * 1000 AS INTEGER)");
+
+    let mut parts = sql.split('$');
+    let mut translated = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+        let number = &part[..part.len() - rest.len()];
+        if number.is_empty() {
+            translated.push('$');
+        } else if let Some(before) = translated.strip_suffix("= ANY(") {
+            translated = format!("{before}IN (SELECT value FROM json_each(?{number})");
+        } else {
+            translated.extend(["?", number]);
+        }
+        translated.push_str(rest);
+    }
+    translated
+}
+
+/// Translates a shared migration. `AUTOINCREMENT` keeps ids from being reused, as a sequence does.
+pub(super) fn translate_migration(sql: &str) -> String {
+    translate(sql)
+        .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
+        .replace("BYTEA", "BLOB")
+}

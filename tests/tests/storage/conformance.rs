@@ -1,0 +1,121 @@
+//! The contract of the store, checked against both databases without a server.
+
+use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
+use hubbub_store::{Database, Durability, Error, Transaction, Value};
+use hubbub_tests::{on_every_store, Disk};
+use std::time::Duration;
+
+on_every_store!(
+    values_round_trip,
+    a_claim_hides_jobs_until_their_leases_end,
+    an_expired_lease_is_fenced_off,
+    a_timer_is_replaced_and_cancelled_by_its_key,
+    jobs_are_deleted_with_their_owner_channel_or_queue,
+);
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn commit<T>(database: &mut dyn Database, work: impl FnOnce(&mut dyn Transaction) -> Result<T, Error>) -> T {
+    let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
+    let output = work(&mut *transaction).unwrap();
+    transaction.commit().unwrap();
+    output
+}
+
+fn queue_with(database: &mut dyn Database, jobs: &[NewJob<'_>]) -> QueueId {
+    commit(database, |sql| {
+        let id = queue::open(sql, "test")?;
+        queue::enqueue(sql, id, jobs).map(|()| id)
+    })
+}
+
+fn job(metadata: &str) -> NewJob<'_> {
+    NewJob { metadata, ..NewJob::default() }
+}
+
+fn claim(database: &mut dyn Database, id: QueueId, jobs: usize, lease: Duration) -> Vec<Job> {
+    commit(database, |sql| queue::claim(sql, id, Claim { jobs, bytes: usize::MAX, lease }))
+}
+
+fn summary(jobs: &[Job]) -> Vec<(&str, u32)> {
+    jobs.iter().map(|job| (job.metadata.as_str(), job.attempts)).collect()
+}
+
+fn values_round_trip(disk: &Disk) {
+    let mut database = disk.open("alpha");
+    let payload: Vec<u8> = (0..=255).collect();
+    let id = queue_with(&mut *database, &[NewJob { payload: &payload, key: Some("it's $1"), ..job("büro") }]);
+
+    let select =
+        "SELECT metadata, payload, owner, is_leased FROM job WHERE key = ANY($2) AND queue = ANY($1)";
+    let keys = vec!["it's $1".to_owned(), "\0".to_owned()];
+    let row = database.reader().unwrap().query_one(select, &[&vec![id, -1], &keys]).unwrap();
+    assert_eq!(row.0, [Value::Text("büro".into()), Value::Bytes(payload), Value::Null, Value::Int(0)]);
+}
+
+fn a_claim_hides_jobs_until_their_leases_end(disk: &Disk) {
+    let database = &mut *disk.open("alpha");
+    let id = queue_with(database, &["a", "b", "c", "d"].map(job));
+    let first = claim(database, id, 3, HOUR);
+    assert_eq!(summary(&first), [("a", 1), ("b", 1), ("c", 1)]);
+
+    commit(database, |sql| {
+        assert_eq!(queue::nack(sql, &[first[0].lease], HOUR)?, [true]);
+        assert_eq!(queue::nack(sql, &[first[1].lease], Duration::ZERO)?, [true]);
+        assert_eq!(queue::release(sql, &[first[2].lease, first[2].lease])?, [true, false]);
+        Ok(())
+    });
+    assert_eq!(summary(&claim(database, id, 9, HOUR)), [("b", 2), ("c", 1), ("d", 1)]);
+    assert!(commit(database, |sql| queue::next_due(sql, id)) > Some(HOUR / 2));
+}
+
+fn an_expired_lease_is_fenced_off(disk: &Disk) {
+    let database = &mut *disk.open("alpha");
+    let id = queue_with(database, &[job("a")]);
+    let stale = claim(database, id, 1, Duration::ZERO)[0].lease;
+    let current = claim(database, id, 1, HOUR)[0].lease;
+
+    commit(database, |sql| {
+        assert_eq!(queue::extend(sql, &[stale, current], HOUR)?, [false, true]);
+        assert_eq!(queue::ack(sql, &[stale, current])?, [false, true]);
+        assert_eq!(queue::next_due(sql, id)?, None);
+        Ok(())
+    });
+}
+
+fn a_timer_is_replaced_and_cancelled_by_its_key(disk: &Disk) {
+    let database = &mut *disk.open("alpha");
+    let timer = |metadata, due_ms| NewJob { key: Some("watchdog"), due_ms: Some(due_ms), ..job(metadata) };
+    let id = queue_with(database, &[timer("first", 1)]);
+    let firing = claim(database, id, 1, HOUR)[0].lease;
+    queue_with(database, &[timer("second", 1 << 50)]);
+
+    assert_eq!(claim(database, id, 1, HOUR), []);
+    commit(database, |sql| {
+        assert_eq!(queue::ack(sql, &[firing])?, [false]);
+        assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("second", 0)]);
+        assert!(queue::cancel(sql, id, "watchdog")?);
+        assert_eq!(queue::get(sql, id, "watchdog")?, None);
+        Ok(())
+    });
+}
+
+fn jobs_are_deleted_with_their_owner_channel_or_queue(disk: &Disk) {
+    let database = &mut *disk.open("alpha");
+    let jobs =
+        [NewJob { owner: Some("ann"), ..job("a") }, NewJob { channel: Some("ops"), ..job("b") }, job("c")];
+    let id = queue_with(database, &jobs);
+
+    commit(database, |sql| {
+        assert_eq!(queue::usage(sql, id, "ann")?, Usage { jobs: 1, bytes: jobs[0].bytes() });
+        queue::delete_by_owner(sql, "ann")?;
+        sql.delete_channel("ops", 1)?;
+        assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("c", 0)]);
+
+        assert!(queue::delete(sql, id)?);
+        queue::enqueue(sql, id, &jobs)?;
+        assert_eq!(sql.query("SELECT id FROM job", &[])?, []);
+        assert_ne!(queue::open(sql, "test")?, id);
+        Ok(())
+    });
+}
