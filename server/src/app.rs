@@ -8,6 +8,7 @@ use crate::cluster::{joining, Member};
 use crate::config::{Config, JoinAddr};
 use crate::control::{self, Serving};
 use crate::data_dir::{Flag, Marker};
+use crate::engine;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
@@ -83,7 +84,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         store::restore(&*database, &policy, hub)?;
         store::restore_access(&*database.reader()?, &cluster.access)?;
         queues::restore(&*database, hub, now)?;
-        Store::start(database, Marker::new(&data_dir), hub).map(Arc::new)
+        Store::start(database, Some(Marker::new(&data_dir)), hub).map(Arc::new)
     });
     let store = store.transpose().map_err(explain)?;
     let server = Arc::new(Server::new(hub.clone(), services, cluster, store.clone()));
@@ -100,12 +101,13 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     server.passwords.set_max_threads(config.workers);
     rt::spawn(expire_provisional(server.clone(), writer.clone()));
     rt::spawn(expire_replies(server.clone(), writer.clone()));
+    rt::spawn(forward_hints(server.clone(), writer.clone()));
     rt::spawn(deliver_results(server.clone(), writer.clone()));
     if let Some(store) = &store {
         let (on_disk, services) = (store.clone(), server.services.clone());
         let on_disk = OnDisk { store: on_disk, services, server: hub.channels.history.id(0).server };
         let _ = server.services.archive.set(Arc::new(on_disk));
-        rt::spawn(go_on_after_disk(store.clone(), writer.clone()));
+        rt::spawn(engine::run_completions(store.clone(), writer.clone()));
         if watch.is_some() {
             rt::spawn(order::keep(writer.clone(), store.clone()));
         }
@@ -433,14 +435,14 @@ async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Goes on with what has waited for the disk.
-async fn go_on_after_disk(store: Arc<Store>, writer: Arc<Writer>) {
-    while let Some(results) = store.results().await {
+/// Forwards the hints announced on this server to the linked ones.
+async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
+    let peers = &server.cluster.peers;
+    let outgoing = peers.hints.outgoing();
+    loop {
+        let hints = outgoing.next().await.into_iter().collect();
         let mut batch = Batch::new(Now::read());
-        for then in results {
-            writer.pace(&mut batch).await;
-            then(&writer.hub, &mut batch);
-        }
+        peers.send_hints(hints, &mut batch);
         writer.finish(batch).await;
     }
 }

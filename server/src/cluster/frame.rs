@@ -1,6 +1,7 @@
 //! The frames that servers exchange over a link: a 4-byte big-endian length, a kind, and a body. Messages,
 //! requests and responses are frequent, so they are binary; everything else is JSON. Pure.
 
+use super::hints::Hint;
 use super::tables::{ClientRow, Closed};
 use crate::access::records::Record;
 use crate::services::{Offer, RemoteRequest};
@@ -147,6 +148,8 @@ pub enum Control {
     Group(Word),
     /// The sender has committed messages to the database of all servers: how far the channels are now.
     Committed(Vec<(String, End)>),
+    /// The sender has changed something in the database.
+    Changed(Vec<Hint>),
     /// The sender is about to stop. It closes the link when everything sent has been read.
     Leaving,
 }

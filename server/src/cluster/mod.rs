@@ -9,6 +9,7 @@ pub mod discovery;
 pub mod frame;
 pub mod groups;
 pub mod handshake;
+pub mod hints;
 pub mod joining;
 pub mod lan;
 pub mod link;

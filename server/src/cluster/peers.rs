@@ -5,6 +5,7 @@
 use super::answers;
 use super::directory::{Change, Directory};
 use super::frame::{self, Control, Frame, Row, MAX_ROWS};
+use super::hints::{Hint, Hints};
 use super::peer::{Copies, Kind, Peer};
 use super::snapshot::Snapshot;
 use super::tables::{ClientRow, Closed, Table};
@@ -53,6 +54,8 @@ pub struct Peers {
     cut_off: Mutex<HashSet<Uuid>>,
     /// Notified when a server has been linked, and when others have come or gone.
     pub changed: Event,
+    /// The hints of this server and of linked ones.
+    pub hints: Arc<Hints>,
 }
 
 /// This server's tables as the others know them. Kept from the first link until the last one ends.
@@ -76,6 +79,7 @@ impl Peers {
             directory: Mutex::default(),
             cut_off: Mutex::default(),
             changed: Event::new(),
+            hints: Arc::default(),
         }
     }
 
@@ -299,6 +303,13 @@ impl Peers {
         }
     }
 
+    /// Forwards hints to all peers.
+    pub fn send_hints(&self, hints: Vec<Hint>, batch: &mut Batch) {
+        if self.any() {
+            self.send_all(&Control::Changed(hints), batch);
+        }
+    }
+
     /// Announces to all peers that the links are about to end.
     pub fn tell_leaving(&self, batch: &mut Batch) {
         self.send_all(&Control::Leaving, batch);
@@ -353,6 +364,9 @@ impl Peers {
             Frame::Control(Control::Committed(ends)) => {
                 batch.worked(ROW * ends.len());
                 ends.iter().for_each(|(name, last)| hub.channels.hear_of(name, *last, batch.now));
+            }
+            Frame::Control(Control::Changed(hints)) => {
+                hints.iter().for_each(|hint| self.hints.notify_local(hint))
             }
             Frame::Control(Control::SnapshotBegin) => {
                 peer.copies.lock().snapshot = Some(HashSet::new());

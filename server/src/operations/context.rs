@@ -7,6 +7,8 @@ use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::cluster::ServerManager;
+use crate::engine::Engine;
+use crate::rt;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
@@ -21,6 +23,7 @@ use hubbub_shared::names::{quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
 use parking_lot::Mutex;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +52,7 @@ pub struct Server {
     pub passwords: Passwords,
     /// The disk, unless the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
+    engine: Option<Engine>,
     /// The text that greets new clients. Operators set it.
     pub welcome: Mutex<String>,
     /// Notified when a message is scheduled.
@@ -78,6 +82,7 @@ impl Server {
             dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES).into(),
             awaiting_enforcement: Mutex::default(),
             passwords: Passwords::default(),
+            engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
             hub,
             services,
             access: cluster.access.clone(),
@@ -88,6 +93,17 @@ impl Server {
             drain_wanted: Event::new(),
             drain: Mutex::default(),
         }
+    }
+
+    /// Returns the interface to the state that all servers share.
+    ///
+    /// # Errors
+    /// `storage` if the servers share no database.
+    pub fn engine(&self) -> Result<&Engine> {
+        let message =
+            "this needs a database that all servers share, and this cluster runs with --store memory; \
+            use --store postgres://…";
+        self.engine.as_ref().ok_or_else(|| Refusal::new(Code::Storage, message))
     }
 
     /// The limits of a caller. Whoever may do nothing but log in cannot have the server hold much.
@@ -284,6 +300,33 @@ pub fn in_parts(
     mut work: impl FnMut(Asker<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     work(call.asker()).unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(work))))
+}
+
+/// Runs `future` as a task, and completes the command by calling `finish` with its output.
+///
+/// The caller's next command waits until then. The task runs to its end even if the caller disconnects, but `finish` is
+/// not called then. The caller's rights may have changed by the time it is.
+pub fn later<T: Send + 'static>(
+    asker: Asker<'_>,
+    future: impl Future<Output = T> + Send + 'static,
+    finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let pending = PendingCommand::new(asker.caller.client()?);
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    rt::spawn(async move {
+        let value = future.await;
+        *slot.lock() = Some(value);
+        drop(pending);
+    });
+
+    let mut finish = Some(finish);
+    Ok(Outcome::Unfinished(Box::new(move |asker| {
+        let value = output.lock().take()?;
+        // A draining server waits for this counter to change.
+        asker.server.hub.counters.replies.add(1);
+        Some(finish.take()?(asker, value))
+    })))
 }
 
 /// Asks linked servers, and builds the reply from their answers. If there are none, it replies at once.

@@ -13,6 +13,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::Reply;
+use hubbub_store::repository::queue::{self, Lease};
 use hubbub_store::{self as store, Adds, Error, Transaction};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -46,6 +47,10 @@ pub struct Durable {
     parts: Vec<Part>,
     /// The schedule that it comes from.
     schedule: Option<Arc<Scheduled>>,
+    /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
+    completes: Option<Lease>,
+    /// Receives the result of a run with one message.
+    receipt: Option<async_channel::Sender<Result<Option<Published>, Refusal>>>,
 }
 
 /// Consecutive messages of a run.
@@ -85,6 +90,8 @@ impl Durable {
             at,
             parts: Vec::new(),
             schedule: None,
+            completes: None,
+            receipt: None,
         }
     }
 
@@ -93,9 +100,23 @@ impl Durable {
         Durable { schedule: Some(schedule), ..self }
     }
 
+    /// Queues a run of one message, and returns its receipt after the commit: `None` if the lease `completes` was lost.
+    pub fn commit(
+        self,
+        completes: Option<Lease>,
+        server: &Server,
+    ) -> impl std::future::Future<Output = Result<Option<Published>, Refusal>> + Send + 'static {
+        let (sender, receipt) = async_channel::bounded(1);
+        let submitted = Durable { completes, receipt: Some(sender), ..self }.submit(server);
+        async move {
+            submitted?;
+            receipt.recv().await.unwrap_or(Ok(None))
+        }
+    }
+
     /// The same without its publisher, who is told that nobody knows what became of it.
     pub fn unanswered(&self) -> Durable {
-        Durable { client: None, echo: true, acks: Vec::new(), schedule: None, ..self.clone() }
+        Durable { client: None, echo: true, acks: Vec::new(), schedule: None, receipt: None, ..self.clone() }
     }
 
     /// Records that its transaction has failed.
@@ -155,6 +176,9 @@ impl Durable {
                 });
             }
             self.reply(messages, published, hub, batch);
+            if let Some(receipt) = &self.receipt {
+                let _ = receipt.try_send(Ok(Some(published)));
+            }
         }
         Ok(())
     }
@@ -230,6 +254,11 @@ impl Job for Durable {
                 return Ok(());
             }
         }
+        if let Some(lease) = self.completes {
+            if queue::ack(transaction, &[lease])? != [true] {
+                return Ok(());
+            }
+        }
         if !self.channel.is_retention_stored.swap(true, Ordering::Relaxed) {
             // After a crash, a start without `--keep` would take the channel for an ordinary one, and trim it.
             save_channel(transaction, &self.channel, &self.channel.known(), hub)?;
@@ -292,6 +321,9 @@ impl Job for Durable {
         if let Err(refusal) = result.and_then(|()| self.deliver(hub, batch)) {
             self.roll_back();
             self.refuse(&refusal, hub, batch);
+            if let Some(receipt) = &self.receipt {
+                let _ = receipt.try_send(Err(refusal));
+            }
             if let Some(schedule) = &self.schedule {
                 // It is still on disk, and is tried again.
                 hub.schedules.lock().restore(schedule.again_later(batch.now.unix_ms));

@@ -27,13 +27,13 @@ mod slow;
 mod transfer;
 
 pub use channels::check_channel_count;
-pub use context::{done, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
+pub use context::{done, later, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
 pub use durable::Ack;
 pub use foreign::Run;
 pub use incoming::Incoming;
 pub use logins::Check;
 pub use ongoing::Ongoing;
-pub use publish::{check_headers, publish_one, Grant, Messages};
+pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
 pub use server::DEFAULT_DRAIN;
 pub use slow::{PendingCommand, Slow};
 

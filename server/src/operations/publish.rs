@@ -5,6 +5,7 @@ use super::durable::{Ack, Durable};
 use super::idempotency::scoped;
 use crate::cluster::questions::{Question, TakenThere};
 use crate::services::Asked;
+use futures::future::{BoxFuture, FutureExt};
 use hubbub_hub::buffers::Received;
 use hubbub_hub::check_size;
 use hubbub_hub::once::{Keys, Part, Taken};
@@ -14,9 +15,10 @@ use hubbub_shared::command::{Command, Value};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{json, Payload};
 use hubbub_shared::limits::MAX_HEADERS;
-use hubbub_shared::names::channel_str;
+use hubbub_shared::names::{channel_str, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, PublishedReply, Reply};
+use hubbub_store::repository::queue::{self, Lease};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -62,6 +64,10 @@ impl<'a> Messages<'a> {
         Messages { items, echo: true, received: None }
     }
 }
+
+/// The pending result of [`Server::publish_item`]: the message's position, or `None` if another consumer has taken over the
+/// job and nothing was published.
+pub type Receipt = BoxFuture<'static, Result<Option<Published>, Refusal>>;
 
 /// What became of some messages of a run. Nothing yet, if they are on their way to the disk.
 pub type Answered = (Range<usize>, Result<Option<Taken>, Refusal>);
@@ -176,6 +182,55 @@ impl Server {
         batch: &mut Batch,
     ) -> Result<Option<Published>, Refusal> {
         self.publish_keyed(caller, grant, messages, &[], acks, batch)
+    }
+
+    /// Authorizes and publishes one message for a caller that needs no connection.
+    ///
+    /// `completes` is a job that this publish completes. On a durable channel it is acknowledged in the same transaction, so
+    /// the message is published exactly once. Otherwise it is acknowledged after delivery.
+    ///
+    /// # Errors
+    /// Fails at once if the caller may not publish this. The future fails with `storage`.
+    pub fn publish_item(
+        &self,
+        caller: &Caller,
+        channel: &str,
+        item: Item<'_>,
+        completes: Option<Lease>,
+        batch: &mut Batch,
+    ) -> Result<Receipt, Refusal> {
+        let grant = self.authorize(caller, channel, batch.now)?;
+        check_size(item.payload.raw(), item.headers, &self.hub.limits)?;
+        self.publish_authorized(&grant.channel, &caller.name, item, completes, batch)
+    }
+
+    /// Like [`Server::publish_item`], for a message of the hub itself or one that is authorized already.
+    pub(super) fn publish_authorized(
+        &self,
+        channel: &Arc<Channel>,
+        from: &ClientName,
+        item: Item<'_>,
+        completes: Option<Lease>,
+        batch: &mut Batch,
+    ) -> Result<Receipt, Refusal> {
+        let publisher = Publisher::named(from.as_str(), Reach::Cluster);
+        if channel.is_durable() {
+            let run = Durable::new(&self.hub, channel, &publisher, from, &[item], Vec::new(), batch.stamp);
+            return Ok(run.commit(completes, self).boxed());
+        }
+
+        let published = deliver(&self.hub, channel, &publisher, &[item], batch)?;
+        let ack = |(lease, store): (Lease, &Arc<crate::store::Store>)| {
+            store.transact_relaxed(move |sql| queue::ack(sql, &[lease]))
+        };
+        let acked = completes.zip(self.store.as_ref()).map(ack);
+        Ok(async move {
+            if let Some(acked) = acked {
+                acked.await?;
+            }
+            Ok(Some(published))
+        }
+        .boxed())
     }
 
     #[inline]

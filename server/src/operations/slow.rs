@@ -51,7 +51,8 @@ impl<T: Send + 'static> Slow<T> {
 pub struct PendingCommand(Arc<Client>);
 
 impl PendingCommand {
-    pub(super) fn new(client: &Arc<Client>) -> PendingCommand {
+    /// Counts one more pending command of the client.
+    pub fn new(client: &Arc<Client>) -> PendingCommand {
         client.pending_commands.fetch_add(1, Ordering::AcqRel);
         PendingCommand(client.clone())
     }

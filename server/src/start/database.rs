@@ -40,7 +40,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str) -> anyhow::Result<Opti
     }
 
     let explain = |error| with_recovery(error, data_dir, store);
-    let database: Box<dyn Database> = match store {
+    let mut database: Box<dyn Database> = match store {
         Some(store) => Box::new(open_postgres(store, name, last_postgres.is_some()).map_err(explain)?),
         None if config.database => Box::new(open_sqlite(data_dir, &marker).map_err(explain)?),
         None if had_acl => bail!(
@@ -51,6 +51,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str) -> anyhow::Result<Opti
         None => return Ok(None),
     };
 
+    crate::upgrade::run(&mut *database).map_err(explain)?;
     let has_acl = has_acl(&*database).map_err(explain)?;
     if had_acl && !has_acl {
         if leaves_sqlite {

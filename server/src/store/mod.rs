@@ -9,6 +9,7 @@ mod archive;
 mod health;
 mod policy;
 mod saver;
+mod transact;
 mod values;
 
 pub use acl::{has_acl, is_acl_key, restore_access};
@@ -49,6 +50,10 @@ pub trait Job: Send {
     fn adds(&self) -> Vec<Adds> {
         Vec::new()
     }
+    /// Returns what its commit must survive.
+    fn durability(&self) -> Durability {
+        Durability::Disk
+    }
     /// Returns whether it writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
         false
@@ -67,7 +72,7 @@ pub trait Job: Send {
 pub type Then = Box<dyn FnOnce(&Hub, &mut Batch) + Send>;
 
 /// Reads something, and returns what follows.
-type Read = Box<dyn FnOnce(&dyn Reader) -> Then + Send>;
+type Read = Box<dyn FnOnce(&mut dyn Reader) -> Then + Send>;
 
 /// Gives the hub what earlier runs of the server left in the database. Call it before any client comes.
 pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
@@ -177,11 +182,15 @@ struct Queue {
 
 impl Store {
     /// Starts the threads. The hub has what is in the database already.
-    pub fn start(database: Box<dyn Database>, marker: Marker, hub: &Arc<Hub>) -> Result<Store, Error> {
+    pub fn start(
+        database: Box<dyn Database>,
+        marker: Option<Marker>,
+        hub: &Arc<Hub>,
+    ) -> Result<Store, Error> {
         let shared = Arc::new(Shared::default());
         let (results, received) = async_channel::unbounded();
         let (reads, to_read) = async_channel::unbounded();
-        let reader = database.reader()?;
+        let mut reader = database.reader()?;
         let wake = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
             wake.queue.lock().has_changes = true;
@@ -198,7 +207,7 @@ impl Store {
         let read = move || {
             while to_read.recv_blocking().is_ok() {
                 let Some((_, read)) = queue.reads.lock().pop() else { continue };
-                let _ = results.send_blocking(vec![read(&*reader)]);
+                let _ = results.send_blocking(vec![read(&mut *reader)]);
             }
         };
         let thread = |name: &str, work: Box<dyn FnOnce() + Send>| {
@@ -248,12 +257,12 @@ impl Store {
     }
 
     /// Runs `read` on the reader thread, and then its result on the executor.
-    pub fn read(&self, read: impl FnOnce(&dyn Reader) -> Then + Send + 'static) {
+    pub fn read(&self, read: impl FnOnce(&mut dyn Reader) -> Then + Send + 'static) {
         self.read_for(Tenant::default().id, read);
     }
 
     /// Like [`Store::read`], for the tenant with this id. The reader thread serves tenants round-robin.
-    fn read_for(&self, tenant: u64, read: impl FnOnce(&dyn Reader) -> Then + Send + 'static) {
+    fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) -> Then + Send + 'static) {
         let place = (Turn { caller: tenant, is_long: false }, self.next_read.fetch_add(1, Ordering::Relaxed));
         self.shared.reads.lock().add(place, Box::new(read));
         // The reader lives until the store is closed.
@@ -281,7 +290,7 @@ impl Store {
 /// The writer's thread.
 struct Writer {
     saver: Saver,
-    marker: Marker,
+    marker: Option<Marker>,
     /// They go first in each transaction, until one is committed.
     doubts: Vec<Box<dyn Job>>,
     shared: Arc<Shared>,
@@ -347,17 +356,25 @@ impl Writer {
         let doubts = self.doubts.len();
         jobs.splice(..0, self.doubts.drain(..));
         let adds: Vec<Adds> = jobs.iter().filter(|_| is_shared).flat_map(|job| job.adds()).collect();
-        let written = if *self.shared.promise.lock() == Some(Promise::NoReplica) {
+        let is_relaxed = !jobs.is_empty() && jobs.iter().all(|job| job.durability() == Durability::Soon);
+        let durability = if is_relaxed { Durability::Soon } else { Durability::Disk };
+        let written = if !is_relaxed && *self.shared.promise.lock() == Some(Promise::NoReplica) {
             // The commit would wait for ever, and hold its channels.
             Err(Error { kind: Kind::Away, message: "the replica is away".to_owned() })
         } else {
-            self.saver.transact(Durability::Disk, &adds, |transaction| {
+            self.saver.transact(durability, &adds, |transaction| {
                 jobs.iter_mut().try_for_each(|job| job.write(transaction, &hub))
             })
         };
         self.shared.is_failing.store(self.saver.problem.is_some(), Ordering::Relaxed);
         if let Err(error) = &written {
             self.doubts.extend(jobs.drain(..doubts));
+            if matches!(error.kind, Kind::Other | Kind::Full) && jobs.len() > 1 {
+                // One job may be at fault, or the others may fit. Bisect, so that it does not fail them all.
+                let second_half = jobs.split_off(jobs.len() / 2);
+                self.commit(jobs);
+                return self.commit(second_half);
+            }
             self.doubts
                 .extend(jobs.iter().filter(|_| error.kind == Kind::Unsure).filter_map(|job| job.doubt()));
         }
@@ -366,8 +383,8 @@ impl Writer {
             if let Err(error) = self.saver.database.checkpoint() {
                 log::warn!("cannot checkpoint the database: {error}");
             }
-            if let Err(error) = self.marker.set(Flag::HasAcl) {
-                log::warn!("cannot write {}: {error}", self.marker.path().display());
+            if let Some(Err(error)) = self.marker.as_ref().map(|marker| marker.set(Flag::HasAcl)) {
+                log::warn!("cannot record in the data directory that the hub has accounts: {error}");
             }
         }
         let result = written.map_err(|error| health::refusal(&error, is_shared));

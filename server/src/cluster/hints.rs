@@ -1,0 +1,90 @@
+//! Cache invalidation hints: notices that something in the database has changed.
+//!
+//! A hint carries no data, and is lost if a link is down or its sender crashes. Subscribers must also poll the database.
+
+use event_listener::Event;
+use hubbub_store::repository::queue::QueueId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+/// What has changed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Hint {
+    /// A queue has new or released jobs.
+    Queue(QueueId),
+}
+
+/// Distributes hints to the subscribers on this server and on linked ones.
+#[derive(Default)]
+pub struct Hints {
+    subscribers: Mutex<Vec<(Weak<Inbox>, Filter)>>,
+    outgoing: Arc<Inbox>,
+}
+
+type Filter = Box<dyn Fn(&Hint) -> bool + Send>;
+
+#[derive(Default)]
+struct Inbox {
+    pending: Mutex<BTreeSet<Hint>>,
+    changed: Event,
+}
+
+impl Inbox {
+    fn push(&self, hint: Hint) {
+        if self.pending.lock().insert(hint) {
+            self.changed.notify(usize::MAX);
+        }
+    }
+}
+
+impl Hints {
+    /// Sends a hint to all servers, including this one. Call it after the commit.
+    pub fn announce(&self, hint: Hint) {
+        self.notify_local(&hint);
+        self.outgoing.push(hint);
+    }
+
+    /// Sends a hint to the subscribers on this server only.
+    pub fn notify_local(&self, hint: &Hint) {
+        self.subscribers.lock().retain(|(inbox, filter)| {
+            let Some(inbox) = inbox.upgrade() else { return false };
+            if filter(hint) {
+                inbox.push(hint.clone());
+            }
+            true
+        });
+    }
+
+    /// Subscribes to the hints that `filter` accepts, until the subscription is dropped.
+    pub fn subscribe(&self, filter: impl Fn(&Hint) -> bool + Send + 'static) -> HintSubscription {
+        let inbox = Arc::<Inbox>::default();
+        let mut subscribers = self.subscribers.lock();
+        subscribers.retain(|(inbox, _)| inbox.strong_count() > 0);
+        subscribers.push((Arc::downgrade(&inbox), Box::new(filter)));
+        HintSubscription(inbox)
+    }
+
+    /// Returns the hints that were announced here, for the task that forwards them to other servers.
+    pub fn outgoing(&self) -> HintSubscription {
+        HintSubscription(self.outgoing.clone())
+    }
+}
+
+/// Receives hints. Equal hints are coalesced until they are taken.
+pub struct HintSubscription(Arc<Inbox>);
+
+impl HintSubscription {
+    /// Waits until there are hints, and takes them. Cancelling the future loses none.
+    pub async fn next(&self) -> BTreeSet<Hint> {
+        loop {
+            let changed = self.0.changed.listen();
+            let hints = std::mem::take(&mut *self.0.pending.lock());
+            if !hints.is_empty() {
+                return hints;
+            }
+            changed.await;
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Transactions and queries as futures.
+
+use super::{Job, Store};
+use futures::channel::oneshot;
+use hubbub_hub::{Batch, Hub};
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::{Durability, Error, Reader, Transaction};
+use std::future::Future;
+
+impl Store {
+    /// Runs `work` in a transaction on the writer thread, and returns its result once that is on disk.
+    ///
+    /// The work is queued by this call, in the order of the calls, and runs even if the future is dropped. It shares the
+    /// transaction with other work (group commit), and runs again if that is rolled back. So it must have no effect outside
+    /// the transaction, and must decide to refuse a request before it writes anything.
+    ///
+    /// # Errors
+    /// `storage` if the commit failed or its outcome is unknown.
+    pub fn transact<T, W>(&self, work: W) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Disk, work)
+    }
+
+    /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
+    pub fn transact_relaxed<T, W>(&self, work: W) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Soon, work)
+    }
+
+    /// Runs `work` on the reader thread, which serves tenants round-robin. It sees every transaction that has completed.
+    ///
+    /// The work is queued by this call, and skipped if the future is dropped before its turn.
+    ///
+    /// # Errors
+    /// `storage` if the database cannot be read.
+    pub fn query<T, W>(
+        &self,
+        tenant: u64,
+        work: W,
+    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        self.read_for(tenant, move |reader| {
+            if !sender.is_canceled() {
+                let result = work(reader).map_err(|error| {
+                    log::debug!("cannot read from the database: {error}");
+                    Refusal::new(Code::Storage, "the database cannot be read right now; try again later")
+                });
+                let _ = sender.send(result);
+            }
+            Box::new(|_, _| {})
+        });
+        received(receiver)
+    }
+
+    fn submit<T, W>(
+        &self,
+        durability: Durability,
+        work: W,
+    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        self.write(Box::new(Transact { work, durability, output: None, sender }));
+        received(receiver)
+    }
+}
+
+async fn received<T>(receiver: oneshot::Receiver<Result<T, Refusal>>) -> Result<T, Refusal> {
+    receiver
+        .await
+        .unwrap_or_else(|_| Err(Refusal::new(Code::Storage, "this server is stopping; try another one")))
+}
+
+struct Transact<T, W> {
+    work: W,
+    durability: Durability,
+    output: Option<T>,
+    sender: oneshot::Sender<Result<T, Refusal>>,
+}
+
+impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> Job for Transact<T, W> {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn durability(&self) -> Durability {
+        self.durability
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+        self.output = Some((self.work)(transaction)?);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, result: Result<(), Refusal>, _: &Hub, _: &mut Batch) {
+        let Transact { output, sender, .. } = *self;
+        let _ = sender.send(result.map(|()| output.expect("committed work has run")));
+    }
+}

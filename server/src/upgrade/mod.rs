@@ -1,0 +1,23 @@
+//! Imports the data of earlier versions from the staging tables, where a schema migration or `hubbubd migrate` has left it.
+//!
+//! Each importer removes the rows that it converts, keeps their ids, and merges them with existing data.
+
+use hubbub_store::{repository, Database, Durability, Error, Transaction};
+
+type Importer = fn(&mut dyn Transaction) -> Result<(), Error>;
+
+/// The importers, in the order in which they run.
+const IMPORTERS: &[Importer] = &[
+    // Append here.
+];
+
+/// Runs all importers. Call it at every start, before anything else reads the database.
+pub fn run(database: &mut dyn Database) -> Result<(), Error> {
+    // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
+    let mut transaction = database.begin(Durability::Soon, &[])?;
+    repository::lock_hub(&mut *transaction)?;
+    for import in IMPORTERS {
+        import(&mut *transaction)?;
+    }
+    transaction.commit()
+}
