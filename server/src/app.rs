@@ -1,13 +1,15 @@
 //! The assembly: builds the parts of one server, starts them, and stops them in the right order. Only this file
 //! knows them all.
 
+use crate::cluster::discovery::RunDir;
 use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ANYWHERE};
+use crate::cluster::registry::{self, Registry};
 use crate::cluster::sealed::KeyRing;
 use crate::cluster::shell::{Setup, Shell};
 use crate::cluster::{joining, Member};
-use crate::config::{Config, JoinAddr};
+use crate::config::{Config, JoinAddr, StoreConfig};
 use crate::control::{self, Serving};
-use crate::data_dir::{Flag, Marker};
+use crate::data_dir::Marker;
 use crate::engine;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
@@ -17,7 +19,7 @@ use crate::protocols::Protocols;
 use crate::queues;
 use crate::reload::Reload;
 use crate::rt;
-use crate::start::{self, Started};
+use crate::start::{self, Opened, Started};
 use crate::store::{self, OnDisk, Store};
 use crate::supervisor;
 use crate::systemd;
@@ -63,10 +65,12 @@ pub fn run(config: Config, sockets: Vec<TcpListener>, reload: Reload) -> anyhow:
 
 async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -> anyhow::Result<()> {
     let Started { services, cluster, listener, others, peer_port, run_dir, .. } = started;
-    let Started { data_dir, mut database, serving, held, .. } = started;
-    let policy = database.as_mut().map(|database| start::load_retention(&mut **database, &mut config));
-    let explain = |error| start::with_recovery(error, &data_dir, config.store.as_ref());
-    let policy = policy.transpose().map_err(explain)?;
+    let Started { data_dir, database: Opened { mut database, home, .. }, serving, held, .. } = started;
+    let is_shared = !matches!(config.store, StoreConfig::MemoryCluster);
+    let policy = start::load_retention(&mut *database, &mut config);
+    let explain =
+        |error| start::with_recovery(error, home.as_ref().unwrap_or(&data_dir), config.store.postgres());
+    let policy = policy.map_err(explain)?;
     let hub = Hub::new(
         &cluster.name,
         &cluster.origin,
@@ -76,18 +80,15 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     let writer = Writer::start(Arc::new(hub));
     let hub = &writer.hub;
     hub.channels.history.set_rules(config.keep.clone());
-    let watch = match &database {
-        Some(database) => database.watch().context("cannot watch the database")?,
-        None => None,
-    };
-    let store = database.zip(policy).map(|(database, policy)| {
-        store::restore(&*database, &policy, hub)?;
-        store::restore_access(&*database.reader()?, &cluster.access)?;
-        queues::restore(&*database, hub, now)?;
-        Store::start(database, Some(Marker::new(&data_dir)), hub).map(Arc::new)
-    });
-    let store = store.transpose().map_err(explain)?;
-    let server = Arc::new(Server::new(hub.clone(), services, cluster, store.clone()));
+    let watch = is_shared.then(|| database.watch()).transpose().context("cannot watch the database")?;
+    if is_shared {
+        store::restore(&*database, &policy, hub).map_err(explain)?;
+        store::restore_access(&*database.reader()?, &cluster.access).map_err(explain)?;
+        queues::restore(&*database, hub, now).map_err(explain)?;
+    }
+    let store = Arc::new(Store::start(database, home.as_deref().map(Marker::new), hub).map_err(explain)?);
+    let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
+    let server = Arc::new(if is_shared { server } else { server.without_shared_state() });
     let signals = Signals::new(signals()).context("cannot wait for signals")?;
     held.pid_file.write(&serving).context("cannot write beside the pid file")?;
     let ready_file = RemovedAtEnd(config.ready_file.clone());
@@ -103,18 +104,16 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     rt::spawn(expire_replies(server.clone(), writer.clone()));
     rt::spawn(forward_hints(server.clone(), writer.clone()));
     rt::spawn(deliver_results(server.clone(), writer.clone()));
-    if let Some(store) = &store {
+    rt::spawn(engine::run_completions(store.clone(), writer.clone()));
+    if is_shared {
         let (on_disk, services) = (store.clone(), server.services.clone());
         let on_disk = OnDisk { store: on_disk, services, server: hub.channels.history.id(0).server };
         let _ = server.services.archive.set(Arc::new(on_disk));
-        rt::spawn(engine::run_completions(store.clone(), writer.clone()));
-        if watch.is_some() {
-            rt::spawn(order::keep(writer.clone(), store.clone()));
-        }
+        rt::spawn(order::keep(writer.clone(), store.clone()));
     }
-    rt::spawn(store::keep_values(hub.clone(), store.clone()));
+    rt::spawn(store::keep_values(hub.clone(), Some(store.clone())));
     rt::spawn(enforce(server.clone(), writer.clone()));
-    rt::spawn(queues::keep(writer.clone(), server.services.clone(), store.clone()));
+    rt::spawn(queues::keep(writer.clone(), server.services.clone(), is_shared.then(|| store.clone())));
     rt::spawn(publish_dead_letters(server.clone(), writer.clone()));
     if let Some(tls) = &listener.tls {
         rt::spawn(tls.clone().keep_current());
@@ -127,10 +126,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     }
     let protocols = Protocols::new(&server, &config.web, &data_dir);
     protocols.start(&writer, |name| serving.ports.get(name).map(|bound| reached(&config, *bound)));
-    let peer_addr = peer_port.addr;
-    let shell = take_part(&server, &writer, &config, peer_port, now)
-        .with_context(|| format!("cannot serve other servers on {peer_addr}"))?;
-    joining::start(&shell, &run_dir, &config.cluster).context("cannot look for servers by multicast")?;
+    let (shell, expected) = join_cluster(&server, &writer, &config, peer_port, &run_dir, now).await?;
 
     let mut failure = None;
     let within = {
@@ -139,13 +135,10 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let ports = std::iter::once((listener, protocols.client_port())).chain(others);
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
-            let is_isolated = joining::linked(&shell, &run_dir, &config.cluster).await;
-            if config.store.is_none() {
-                guard_first_join(&shell, Marker::new(&data_dir), is_isolated);
-            }
-            if let Some((watch, store)) = watch.zip(store.clone()) {
+            joining::linked(&shell, &expected, &config.cluster).await;
+            if let Some(watch) = watch {
                 // Not before the links: the groups on other servers are to get what applications publish.
-                let (hub, access) = (hub.clone(), server.access.clone());
+                let (store, hub, access) = (store.clone(), hub.clone(), server.access.clone());
                 rt::unblock(move || order::watch(watch, &store, &hub, access))
                     .await
                     .context("cannot start a thread")?;
@@ -188,14 +181,13 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     rt::before(deadline, flush_dead_letters(&server)).await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
-    if let Some(store) = store {
-        // Nothing changes any more.
-        queues::save_all(hub, &store);
-        if hub.values.has_unsaved() {
-            store.save_values(None);
-        }
-        rt::unblock(move || store.close()).await;
+    // Nothing changes any more.
+    queues::save_all(hub, &store);
+    if hub.values.has_unsaved() {
+        store.save_values(None);
     }
+    registry::unregister(&store, server.cluster.id);
+    rt::unblock(move || store.close()).await;
     drop((ready_file, held));
     if let Some(failure) = failure {
         return Err(failure);
@@ -206,29 +198,6 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         "hubbubd stopped"
     );
     Ok(())
-}
-
-/// Keeps a server that has never reached its cluster closed to anonymous clients, because the cluster may have accounts.
-fn guard_first_join(shell: &Arc<Shell>, marker: Marker, is_isolated: bool) {
-    let access = shell.servers.access.clone();
-    if access.has_accounts() || marker.has(Flag::JoinedOpenCluster).unwrap_or(false) {
-        return;
-    }
-    if is_isolated {
-        log::warn!(
-            "anonymous clients have no rights until another server has sent the cluster's accounts and rules"
-        );
-        rt::spawn(access.clone().close_until(joining::synced(shell.clone())));
-    }
-
-    let synced = joining::synced(shell.clone());
-    rt::spawn(async move {
-        synced.await;
-        if !access.has_accounts() {
-            // If this fails, as it does without a database, the next start waits for a peer again.
-            let _ = rt::unblock(move || marker.set(Flag::JoinedOpenCluster)).await;
-        }
-    });
 }
 
 /// Says that clients are served from now on, in the ready file and in the log.
@@ -248,7 +217,8 @@ fn tell_ready(
     log::info!(
         name = serving.name.as_str(), addr:% = addr, pid = serving.pid, version = env!("CARGO_PKG_VERSION"),
         peer_addr = peer_addr.as_deref(), cluster = config.cluster.name.as_str(), threads = config.threads,
-        max_clients = config.limits.max_clients, data_dir:% = data_dir.display();
+        max_clients = config.limits.max_clients, data_dir:% = data_dir.display(),
+        database = serving.database.as_deref();
         "ready; open {scheme}://{} in a browser", on_loopback(addr)
     );
     if let Some(fingerprint) = tls {
@@ -274,14 +244,15 @@ fn tell_ready(
     Ok(())
 }
 
-/// Opens the peer port's sockets for the others of the cluster.
-fn take_part(
+/// Starts gossip and discovery. Also returns the run ids of the servers that are known to be running.
+async fn join_cluster(
     server: &Server,
     writer: &Arc<Writer>,
     config: &Config,
     peer_port: PeerPort,
+    run_dir: &RunDir,
     now: Now,
-) -> io::Result<Arc<Shell>> {
+) -> anyhow::Result<(Arc<Shell>, Vec<String>)> {
     let cluster = &server.cluster;
     let reached = |bound| reached(config, bound);
     let client_addr = cluster.client_addr().map_or(peer_port.addr, reached);
@@ -296,12 +267,28 @@ fn take_part(
         peer_addr,
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let secrets: Vec<String> =
-        config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect();
-    let keys = KeyRing::new(&config.cluster.name, &secrets);
-    let setup =
-        Setup { me, cluster: config.cluster.name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
-    Shell::start(writer, cluster, setup, now)
+    let name = &config.cluster.name;
+    let registry = match server.engine() {
+        Ok(engine) => Some(Registry::join(engine.store.clone(), name, &me).await?),
+        Err(_) => None,
+    };
+    let secrets: Vec<_> = config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect();
+    let keys = registry.as_ref().map_or_else(|| KeyRing::new(name, &secrets), Registry::keys);
+
+    let setup = Setup { me, cluster: name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
+    let shell = Shell::start(writer, cluster, setup, now)
+        .with_context(|| format!("cannot serve other servers on {}", peer_port.addr))?;
+    joining::start(&shell, registry.is_none().then_some(run_dir), &config.cluster)
+        .context("cannot look for servers by multicast")?;
+    let expected = match registry {
+        Some(registry) => {
+            let others = registry.others();
+            rt::spawn(registry.run(shell.clone()));
+            others
+        }
+        None => joining::others(&shell, run_dir).await.into_iter().map(|run| run.id).collect(),
+    };
+    Ok((shell, expected))
 }
 
 /// The address at which others reach a socket.

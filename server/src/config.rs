@@ -9,6 +9,7 @@ mod options;
 mod places;
 mod ports;
 mod sources;
+mod store;
 mod tls;
 mod values;
 mod web;
@@ -17,6 +18,7 @@ pub use cluster::{ClusterConfig, JoinAddr, Secret, DEFAULT_PEER_PORT};
 pub use options::{command, example, CHECK_DATABASE, OPTIONS};
 pub use places::{find, Finding, PID_FILE};
 pub use sources::Source;
+pub use store::StoreConfig;
 pub use tls::Tls;
 pub use web::Web;
 
@@ -27,7 +29,6 @@ use hubbub_hub::quota::Allowance;
 use hubbub_hub::Retention;
 use hubbub_shared::limits::Limits;
 use hubbub_shared::names::Pattern;
-use hubbub_store::Address;
 use log::LevelFilter;
 use places::Places;
 use sources::{Raw, RawValue};
@@ -104,10 +105,10 @@ pub struct Config {
     pub web: Web,
     /// Ports that speak one protocol alone, with its name.
     pub ports: Vec<(&'static str, SocketAddr)>,
-    /// Whether channels and messages are kept in a database.
-    pub database: bool,
-    /// The database that all servers share, if they do.
-    pub store: Option<Address>,
+    /// Where durable state is stored.
+    pub store: StoreConfig,
+    /// The directory of the cluster's SQLite file. `None` with `--data-dir`, which then decides.
+    pub database_dir: Option<PathBuf>,
     /// How long the messages of some channels are kept on disk. Of the rules that cover a channel, the first one counts.
     pub keep: Vec<(Pattern, Retention)>,
     /// The limits.
@@ -277,12 +278,8 @@ impl Stage {
             self.take("log-level", LevelFilter::Info, one_of(LEVELS), |level| word(LEVELS, level));
         let format = if around.for_people { LogFormat::Text } else { LogFormat::Json };
         let log_format = self.take("log-format", format, one_of(FORMATS), |format| word(FORMATS, format));
-        let database = self.take("database", true, values::yes_no, bool::to_string);
-        let address = |text: &str| (text != "hubbub.db").then(|| text.trim().parse()).transpose();
-        let show = |store: &Option<Address>| {
-            store.as_ref().map_or_else(|| "hubbub.db".to_owned(), ToString::to_string)
-        };
-        let store = self.take("store", None, address, show);
+        let store = self.store(&cluster, &peer_listen);
+        let database_dir = places::database_dir(&data_dir, &cluster.name, around);
         let keep = self.take("keep", Vec::new(), retention::rules, |rules| retention::show_rules(rules));
         let limits = self.limits(around);
         let any = |text: &str| count(0..=1_000_000_000)(text).map(|n| n as u64);
@@ -324,8 +321,8 @@ impl Stage {
             tls,
             web,
             ports,
-            database,
             store,
+            database_dir,
             keep,
             limits,
             allowance,

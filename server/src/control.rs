@@ -44,6 +44,7 @@ mod tests {
             legacy: BTreeMap::from([("blob".into(), "127.0.0.1:9500".parse().unwrap())]),
             ports: Default::default(),
             tls: None,
+            database: None,
         }
     }
 

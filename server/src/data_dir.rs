@@ -1,10 +1,9 @@
 //! The data directory: its permissions, and the marker file that records which database it belongs to.
 //!
 //! An empty database means an open hub. The marker lives outside the database, so that startup can tell a first run from
-//! lost data. Its first line is `hubbub.db` or a PostgreSQL address without the password. Each further line is a [`Flag`].
+//! lost data. Its first line is a [`Location`]. Each further line is a [`Flag`].
 
 use crate::files;
-use hubbub_store::Address;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -14,20 +13,36 @@ use std::path::{Path, PathBuf};
 pub const SQLITE_FILE: &str = "hubbub.db";
 const MARKER_FILE: &str = "store";
 
+/// The database that a data directory belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Location {
+    /// `hubbub.db` in the directory itself.
+    Own,
+    /// `hubbub.db` in another directory, whose path is absolute. The flags are in the marker there.
+    Shared(PathBuf),
+    /// PostgreSQL, by its address without the password.
+    Postgres(String),
+}
+
+/// Returns whether a directory has, or once had, an SQLite file of its own.
+pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
+    let exists = |suffix| data_dir.join(format!("{SQLITE_FILE}{suffix}")).exists();
+    Ok(Marker::new(data_dir)
+        .location()?
+        .map_or_else(|| ["", "-wal", ".lock"].into_iter().any(exists), |it| it == Location::Own))
+}
+
 /// A fact that the marker records permanently.
 #[derive(Debug, Clone, Copy)]
 pub enum Flag {
     /// An account, rule or ban has been committed to the database.
     HasAcl,
-    /// The server has been linked with a cluster that had no accounts.
-    JoinedOpenCluster,
 }
 
 impl Flag {
     fn as_str(self) -> &'static str {
         match self {
             Flag::HasAcl => "has-acl",
-            Flag::JoinedOpenCluster => "joined-open-cluster",
         }
     }
 }
@@ -47,15 +62,25 @@ impl Marker {
         &self.0
     }
 
-    /// Returns the recorded PostgreSQL address, if any.
-    pub fn postgres(&self) -> io::Result<Option<String>> {
-        Ok(self.read()?.lines().next().filter(|line| *line != SQLITE_FILE).map(str::to_owned))
+    /// Returns the recorded database, if any.
+    pub fn location(&self) -> io::Result<Option<Location>> {
+        Ok(self.read()?.lines().next().map(|line| match line.strip_suffix(SQLITE_FILE) {
+            Some("") => Location::Own,
+            Some(directory) if line.starts_with('/') => {
+                Location::Shared(Path::new(directory).components().collect())
+            }
+            _ => Location::Postgres(line.to_owned()),
+        }))
     }
 
-    /// Records the database, where `None` is the SQLite file. Preserves the flags.
-    pub fn set_store(&self, store: Option<&Address>) -> io::Result<()> {
+    /// Records the database. Preserves the flags.
+    pub fn set_location(&self, location: &Location) -> io::Result<()> {
         let old = self.read()?;
-        let store = store.map_or_else(|| SQLITE_FILE.to_owned(), ToString::to_string);
+        let store = match location {
+            Location::Own => SQLITE_FILE.to_owned(),
+            Location::Shared(directory) => directory.join(SQLITE_FILE).display().to_string(),
+            Location::Postgres(address) => address.clone(),
+        };
         let new = format!("{store}\n{}", old.split_once('\n').map_or("", |(_, flags)| flags));
         if new != old {
             files::write_whole(&self.0, new.as_bytes(), 0o600)?;

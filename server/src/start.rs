@@ -3,8 +3,9 @@
 //! use them. Called once by [`crate::app`], before any task runs.
 
 mod database;
+mod locate;
 
-pub use database::{load_retention, with_recovery};
+pub use database::{load_retention, with_recovery, Opened};
 
 use crate::access::operator::Token;
 use crate::access::{Access, AnonymousPolicy};
@@ -22,7 +23,6 @@ use hubbub_hub::Now;
 use hubbub_shared::legacy::System;
 use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::run::RunFile;
-use hubbub_store::Database;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -47,8 +47,8 @@ pub struct Started {
     pub run_dir: RunDir,
     /// The data folder.
     pub data_dir: PathBuf,
-    /// The database, unless the server has none.
-    pub database: Option<Box<dyn Database>>,
+    /// The database.
+    pub database: Opened,
     /// What it publishes about itself.
     pub serving: Serving,
     /// What it holds until it ends.
@@ -82,7 +82,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     crate::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
-    let database = database::open(config, &data_dir, &name)?;
+    let database = database::open(config, &data_dir, &name, &running)?;
 
     let held = RefCell::new(sockets);
     let listen = |addr| match take(&mut held.borrow_mut(), addr) {
@@ -151,6 +151,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         legacy: legacy_addrs,
         ports,
         tls: certificate,
+        database: database.description.clone(),
     };
     let run = RunFile {
         id: cluster.id.to_string(),
@@ -306,6 +307,7 @@ mod tests {
                 legacy: BTreeMap::new(),
                 ports: Default::default(),
                 tls: None,
+                database: None,
             },
             data_dir: Path::new("/data").join(name),
             pid_file: "/data/hubbubd.pid".into(),

@@ -37,6 +37,10 @@ pub struct Serving {
     /// The file with the certificate for clients that connect over TLS, if they may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<PathBuf>,
+    /// The database: the absolute path of an SQLite file, a PostgreSQL address without its password, or `memory`. `None`
+    /// in a cluster that shares no database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<String>,
 }
 
 /// A running server: the format of the run file.
@@ -123,6 +127,7 @@ mod tests {
                 legacy: BTreeMap::new(),
                 ports: Default::default(),
                 tls: None,
+                database: None,
             },
             data_dir: "/d".into(),
             pid_file: "/d/hubbubd.pid".into(),

@@ -86,6 +86,11 @@ impl Builder {
         self
     }
 
+    /// Makes it a member of a cluster that shares no database.
+    pub fn live_only(self) -> Self {
+        self.args(["--store", "memory"]).env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster")
+    }
+
     /// Sets the server's name.
     pub fn name(self, name: &str) -> Self {
         self.args(["--name", name])

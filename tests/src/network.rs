@@ -105,7 +105,7 @@ impl Network {
             .default_peer_timeout()
             .listen(format!("{addr}:7411"))
             .peer_listen(format!("{addr}:{PEER_PORT}"))
-            .args(["--insecure", "--cluster-secret-file", &secret.display().to_string()])
+            .args(["--insecure", "--store", "memory", "--cluster-secret-file", &secret.display().to_string()])
     }
 
     /// The options with which a server looks for all others.

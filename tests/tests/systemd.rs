@@ -52,7 +52,7 @@ fn a_restart_refuses_no_connection_if_systemd_holds_the_socket() {
     let builder = hub::builder().within(HOLDER);
     let start = || -> Child {
         let mut command = builder.command();
-        command.args(["--listen", &addr.to_string(), "--peer-listen", "127.0.0.1:0", "--database=false"]);
+        command.args(["--listen", &addr.to_string(), "--peer-listen", "127.0.0.1:0", "--store=memory"]);
         command.args(["--data-dir", "data", "--run-dir", "run"]);
         command.stdin(OwnedFd::from(held.try_clone().expect("a copy"))).spawn().expect("a server")
     };

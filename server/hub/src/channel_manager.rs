@@ -79,6 +79,8 @@ pub struct Restored<'a> {
     pub last_seq: u64,
     /// How many messages were ever published to it.
     pub messages: u64,
+    /// Whether the database has messages of it, from any server.
+    pub is_on_disk: bool,
     /// `None` unless it is kept for good; then its topic, if one was ever set or removed.
     pub kept: Option<Option<Topic>>,
     /// When it was last deleted, in milliseconds since 1970.
@@ -218,7 +220,7 @@ impl ChannelManager {
             self.kept.lock().note_deleted(row.name, at_ms);
         }
         self.last_seq(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
-        let is_only_deleted = row.kept.is_none() && row.messages == 0;
+        let is_only_deleted = row.kept.is_none() && row.messages == 0 && !row.is_on_disk;
         if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_short() {
             return is_only_deleted;
         }
@@ -238,6 +240,14 @@ impl ChannelManager {
             self.history.note_changed(&channel);
         }
         true
+    }
+
+    /// Records where a durable channel ends at startup, so that its stored messages are not delivered again.
+    pub fn begin_at(&self, name: &str, end: End) {
+        match self.find(name) {
+            Some(channel) => channel.begin_at(end),
+            None => self.order.note_removed(&name.into(), end),
+        }
     }
 
     /// How many messages a run to this channel may have, so that it does not take long.

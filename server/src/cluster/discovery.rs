@@ -245,6 +245,7 @@ mod tests {
                 legacy: Default::default(),
                 ports: Default::default(),
                 tls: None,
+                database: None,
             },
             data_dir: "/d".into(),
             pid_file: "/d/hubbubd.pid".into(),

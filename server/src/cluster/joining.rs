@@ -30,9 +30,12 @@ const BEACON: &[u8] = b"hubbub beacon 1";
 
 /// Starts the searches, which never end: on this machine, at the configured addresses, and on the local
 /// network if that is enabled.
-pub fn start(shell: &Arc<Shell>, run_dir: &RunDir, config: &ClusterConfig) -> io::Result<()> {
+/// `run_dir` is `None` if the servers find each other through the database.
+pub fn start(shell: &Arc<Shell>, run_dir: Option<&RunDir>, config: &ClusterConfig) -> io::Result<()> {
     config.join.iter().for_each(|addr| shell.seek(addr.to_string()));
-    rt::spawn(watch_run_dir(shell.clone(), run_dir.clone()));
+    if let Some(run_dir) = run_dir {
+        rt::spawn(watch_run_dir(shell.clone(), run_dir.clone()));
+    }
     if config.lan {
         let peer_addr = shell.me().peer_addr;
         let socket = Arc::new(Packets::new(lan::open(lan::interface_of(peer_addr))?)?);
@@ -44,38 +47,23 @@ pub fn start(shell: &Arc<Shell>, run_dir: &RunDir, config: &ClusterConfig) -> io
 
 /// Waits until this server is linked with all others that it can find, so that messages of its first clients reach
 /// everybody. If that takes too long, subscribers get a notice once the missing links are there.
-///
-/// Returns whether the server is isolated: peers are configured or were discovered, but none has sent its snapshot.
-pub async fn linked(shell: &Shell, run_dir: &RunDir, config: &ClusterConfig) -> bool {
+/// `expected` are the run ids of the servers that are known to be running.
+pub async fn linked(shell: &Shell, expected: &[String], config: &ClusterConfig) {
     let deadline = Instant::now() + LINKING;
-    let here = others(shell, run_dir).await;
     let looks_elsewhere = !config.join.is_empty() || config.lan;
     loop {
         let changed = shell.servers.peers.changed.listen();
         let peers = shell.servers.peers.all();
-        let is_linked = |run: &RunFile| peers.iter().any(|peer| peer.member.id.to_string() == run.id);
-        let are_found = here.iter().all(is_linked) && (!looks_elsewhere || !peers.is_empty());
+        let is_linked = |id: &String| peers.iter().any(|peer| peer.member.id.to_string() == *id);
+        let are_found = expected.iter().all(is_linked) && (!looks_elsewhere || !peers.is_empty());
         let missing = shell.servers.everyone().missing;
         if are_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
-            return false;
+            return;
         }
         if rt::before(deadline, changed).await.is_none() {
             log::info!(linked = peers.len(), missing:? = missing; "not all other servers answer yet");
-            let is_alone =
-                config.join.is_empty() && here.is_empty() && missing.is_empty() && peers.is_empty();
-            return !is_alone && !peers.iter().any(|peer| peer.is_confirmed());
-        }
-    }
-}
-
-/// Waits until a peer has sent its snapshot, which includes all of its access records.
-pub async fn synced(shell: Arc<Shell>) {
-    loop {
-        let changed = shell.servers.peers.changed.listen();
-        if shell.servers.peers.all().iter().any(|peer| peer.is_confirmed()) {
             return;
         }
-        changed.await;
     }
 }
 
@@ -120,13 +108,13 @@ async fn watch_run_dir(shell: Arc<Shell>, run_dir: RunDir) {
     }
 }
 
-/// The other servers of the cluster in the run folder.
-async fn others(shell: &Shell, run_dir: &RunDir) -> Vec<RunFile> {
+/// Returns the other servers in the run directory that belong to the cluster and have no shared database.
+pub async fn others(shell: &Shell, run_dir: &RunDir) -> Vec<RunFile> {
     let (dir, cluster) = (run_dir.clone(), shell.cluster.clone());
     let mut others = rt::unblock(move || dir.others(&cluster)).await.unwrap_or_else(|e| {
         log::warn!(error:% = e; "cannot read the run folder");
         Vec::new()
     });
-    others.retain(|run| run.id != shell.servers.id.to_string());
+    others.retain(|run| run.id != shell.servers.id.to_string() && run.serving.database.is_none());
     others
 }

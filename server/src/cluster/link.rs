@@ -80,6 +80,7 @@ pub async fn accept(shell: &Arc<Shell>, socket: Socket, addr: SocketAddr) -> Opt
         let accepting = Accepting::new(ours, &hello, |member| shell.admit(member), &mut answer);
         write_all(&socket, &answer).await?;
         let met = accepting?.finish(&read_message(&socket, &mut received).await?)?;
+        shell.wait_until_admitted(met.peer.id).await;
         Ok((met, received))
     };
     match rt::before(Instant::now() + HANDSHAKE, greeted).await? {

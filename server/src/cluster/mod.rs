@@ -21,6 +21,7 @@ pub mod peer;
 pub mod peer_port;
 pub mod peers;
 pub mod questions;
+pub mod registry;
 pub mod schedules;
 pub mod sealed;
 pub mod server_manager;

@@ -218,18 +218,8 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
         }
         Question::Who { channel } => listed(lists::who(channel, view)),
         Question::History { channel, limit, since } => Box::new(move |hub, _, batch| {
-            let (mut here, look_up) = lists::history(hub, &channel, limit, since, batch);
-            // Whoever asks reads the database that all servers share.
-            let Some(look_up) = look_up.filter(|_| hub.channels.order.origin().is_none()) else {
-                return Some(now(&here));
-            };
-            Some(Ok(Answered::WithDisk(
-                look_up,
-                Box::new(move |from| {
-                    from.answers.iter().flatten().for_each(|answer| lists::merge(&mut here, answer));
-                    to_json(&here).map(Finished::Answer)
-                }),
-            )))
+            // The server that asks reads the database itself.
+            Some(now(&lists::history(hub, &channel, limit, since, batch).0))
         }),
         Question::After { patterns, id } => {
             let patterns: Vec<_> =
@@ -238,17 +228,7 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
             Box::new(move |hub, services, batch| {
                 let place = lists::place_after(id, hub);
                 let list = list.get_or_insert_with(|| lists::after(patterns.clone(), place));
-                let here = list(hub, services, batch)?.unwrap_or_default();
-                if hub.channels.order.origin().is_some() {
-                    return Some(now(&here));
-                }
-                let look_up = LookUp::After { patterns: patterns.clone(), place };
-                Some(Ok(Answered::WithDisk(
-                    look_up,
-                    Box::new(move |from| {
-                        lists::whole_page(here, from).and_then(|page| to_json(&page)).map(Finished::Answer)
-                    }),
-                )))
+                Some(now(&list(hub, services, batch)?.unwrap_or_default()))
             })
         }
         Question::Services => listed(lists::services(view)),

@@ -5,9 +5,11 @@
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use hkdf::Hkdf;
+use parking_lot::RwLock;
 use sha2::Sha256;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
+use std::sync::Arc;
 use uuid::Uuid;
 
 /// The first byte of every sealed message.
@@ -41,6 +43,9 @@ pub enum Refused {
     /// None of our keys opens it.
     #[error("the packet has another secret or cluster name, or was altered on the way")]
     Forged,
+    /// Its sender is not registered in the database of this server.
+    #[error("the sender is not registered in this database")]
+    Unregistered,
     /// A replay, or older than everything remembered of its run.
     #[error("the packet is a duplicate or too old")]
     Replayed,
@@ -70,17 +75,27 @@ struct Key {
     cipher: XChaCha20Poly1305,
 }
 
-/// The cluster's keys. The first one seals; any of them opens.
+impl Key {
+    fn new(cluster: &str, secret: &str) -> Key {
+        let derive = Hkdf::<Sha256>::new(Some(b"hubbub cluster secret"), secret.as_bytes());
+        let key = expand(&derive, &[b"hubbub message", b"\0", cluster.as_bytes()]);
+        Key { derive, cipher: XChaCha20Poly1305::new(&key.into()) }
+    }
+}
+
+/// The cluster's keys. The first one seals; any of them opens. Clones share their updates.
 #[derive(Clone)]
 pub struct KeyRing {
     cluster: String,
-    keys: Vec<Key>,
+    keys: Arc<RwLock<Vec<Key>>>,
+    /// The run ids whose packets are accepted. `None` accepts all.
+    admitted: Arc<RwLock<Option<HashSet<Uuid>>>>,
     secret: bool,
 }
 
 impl fmt::Debug for KeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (cluster, keys) = (&self.cluster, self.keys.len());
+        let (cluster, keys) = (&self.cluster, self.keys.read().len());
         f.debug_struct("KeyRing").field("cluster", cluster).field("keys", &keys).finish_non_exhaustive()
     }
 }
@@ -93,12 +108,21 @@ impl KeyRing {
         if !secret {
             given.push("");
         }
-        let keys = given.into_iter().map(|secret| {
-            let derive = Hkdf::<Sha256>::new(Some(b"hubbub cluster secret"), secret.as_bytes());
-            let key = expand(&derive, &[b"hubbub message", b"\0", cluster.as_bytes()]);
-            Key { derive, cipher: XChaCha20Poly1305::new(&key.into()) }
-        });
-        KeyRing { cluster: cluster.to_owned(), keys: keys.collect(), secret }
+        let keys = Arc::new(RwLock::new(given.into_iter().map(|secret| Key::new(cluster, secret)).collect()));
+        KeyRing { cluster: cluster.to_owned(), keys, admitted: Arc::default(), secret }
+    }
+
+    /// Replaces the secrets, unless there are no new ones, and the set of run ids that are admitted.
+    pub fn update(&self, secrets: &[String], admitted: HashSet<Uuid>) {
+        if !secrets.is_empty() {
+            *self.keys.write() = secrets.iter().map(|secret| Key::new(&self.cluster, secret)).collect();
+        }
+        *self.admitted.write() = Some(admitted);
+    }
+
+    /// Returns whether a run may be a member of the cluster.
+    pub fn admits(&self, run: Uuid) -> bool {
+        self.admitted.read().as_ref().is_none_or(|admitted| admitted.contains(&run))
     }
 
     /// Whether the keys come from a secret, so that outsiders do not have them.
@@ -108,12 +132,13 @@ impl KeyRing {
 
     /// Derives another key from each secret, for one purpose. Use the first one to initiate.
     pub fn derive<'a>(&'a self, purpose: &'a [u8]) -> impl Iterator<Item = [u8; 32]> + 'a {
-        self.keys.iter().map(move |key| expand(&key.derive, &[purpose, b"\0", self.cluster.as_bytes()]))
+        let derive = |key: &Key| expand(&key.derive, &[purpose, b"\0", self.cluster.as_bytes()]);
+        self.keys.read().iter().map(derive).collect::<Vec<_>>().into_iter()
     }
 
     /// Seals a message with the first key. Never reuse a nonce. `aad` names the purpose.
     pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], plain: &[u8]) -> Vec<u8> {
-        let sealed = self.keys[0].cipher.encrypt(&XNonce::from(nonce), Payload { msg: plain, aad });
+        let sealed = self.keys.read()[0].cipher.encrypt(&XNonce::from(nonce), Payload { msg: plain, aad });
         let sealed = sealed.expect("a message is shorter than 256 GiB");
         let mut out = Vec::with_capacity(1 + nonce.len() + sealed.len());
         out.push(VERSION);
@@ -130,7 +155,7 @@ impl KeyRing {
             return None;
         }
         let nonce = XNonce::from(*nonce);
-        self.keys.iter().find_map(|key| key.cipher.decrypt(&nonce, Payload { msg, aad }).ok())
+        self.keys.read().iter().find_map(|key| key.cipher.decrypt(&nonce, Payload { msg, aad }).ok())
     }
 
     /// Seals a gossip packet.
@@ -153,6 +178,9 @@ impl KeyRing {
         }
         let mut plain = self.open_message(PACKET_AAD, packet).ok_or(Refused::Forged)?;
         let head = PacketHead::parse(&plain).ok_or(Refused::TooShort)?;
+        if !self.admits(head.run) {
+            return Err(Refused::Unregistered);
+        }
         plain.drain(..PACKET_HEAD);
         Ok((head, plain))
     }

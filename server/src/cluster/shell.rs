@@ -69,6 +69,10 @@ pub struct Shell {
     pub keys: KeyRing,
     /// The cluster's name.
     pub cluster: String,
+    /// Notified when a server with the secret is not admitted. It may have registered since the last poll.
+    pub(super) unregistered: Event,
+    /// Notified after the admitted servers were read from the database.
+    pub(super) registry_read: Event,
     node: Mutex<Node>,
     udp: Packets,
     links: Mutex<BTreeMap<u64, Arc<Peer>>>,
@@ -106,6 +110,8 @@ impl Shell {
             last_link: AtomicU64::new(0),
             leaving: AtomicBool::new(false),
             warned: Mutex::default(),
+            unregistered: Event::new(),
+            registry_read: Event::new(),
             sooner: Event::new(),
             unlinked: Event::new(),
             conflict: Mutex::default(),
@@ -133,8 +139,8 @@ impl Shell {
                 if looked == SEEKS_BEFORE_WARNING + 1 && shell.is_alone() {
                     log::warn!(
                         join = host_and_port.as_str(), cluster = shell.cluster.as_str();
-                        "no server of this cluster has answered there yet: is one running with the same --cluster \
-                         and the same secret? Still trying"
+                        "no server of this cluster has answered there yet: is one running with the same --cluster, \
+                         and with the same database (--store) or, with --store memory, the same secret? Still trying"
                     );
                 }
                 match rt::resolve(host_and_port.clone()).await {
@@ -183,6 +189,18 @@ impl Shell {
         let mut admitted = Ok(());
         self.with_node(|node, now| admitted = node.admit(now, member));
         admitted
+    }
+
+    /// Waits until a server is admitted. It is not if it uses another database, such as a restored copy of this one.
+    pub async fn wait_until_admitted(&self, run: Uuid) {
+        loop {
+            let read = self.registry_read.listen();
+            if self.keys.admits(run) {
+                return;
+            }
+            self.unregistered.notify(1);
+            read.await;
+        }
     }
 
     /// A dial failed.
@@ -291,7 +309,11 @@ impl Shell {
         let warning = match why {
             Refused::Stale => "refused a server: its clock and this one differ by more than a minute",
             Refused::Forged => {
-                "a packet cannot be opened: its sender has another --cluster name or secret, or is not a server"
+                "a packet cannot be opened: its sender has another --cluster name, database or secret, or is not a server"
+            }
+            Refused::Unregistered => {
+                self.unregistered.notify(1);
+                return log::debug!(from:% = from, why:% = why; "refused a packet");
             }
             _ => return log::debug!(from:% = from, why:% = why; "refused a packet"),
         };

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// The default port for connections between servers. Protocol.
 pub const DEFAULT_PEER_PORT: u16 = 7412;
 /// The default cluster. Protocol.
-const DEFAULT_CLUSTER: &str = "hubbub";
+pub(super) const DEFAULT_CLUSTER: &str = "hubbub";
 /// The shortest secret: 16 random letters cannot be guessed. A guess at what people accept.
 const MIN_SECRET: usize = 16;
 /// The most secrets in a file. Each one is tried on every message that no other opens. A cluster needs a
@@ -60,7 +60,7 @@ impl JoinAddr {
     }
 
     /// Whether it may be on another machine.
-    fn is_beyond(&self) -> bool {
+    pub(super) fn is_beyond(&self) -> bool {
         self.ip().map_or_else(|| !self.host.eq_ignore_ascii_case("localhost"), beyond)
     }
 }
@@ -120,21 +120,6 @@ impl Stage {
         let own = SocketAddr::from((ip, DEFAULT_PEER_PORT));
         let parse = values::listen(DEFAULT_PEER_PORT);
         let peer_listen = self.choose("peer-listen", own, parse, SocketAddr::to_string);
-        if secrets.is_empty() {
-            const NEEDED: &str =
-                "and without a secret anyone who reaches the peer port can join the cluster: give \
-                                  all its servers the same --cluster-secret-file";
-            if !peer_listen.is_default && beyond(peer_listen.value) {
-                let why = format!("{} can be reached from other machines, {NEEDED}", peer_listen.value);
-                self.refuse("peer-listen", why);
-            }
-            if let Some(far) = &far {
-                self.refuse("join", format!("{far} is on another machine, {NEEDED}"));
-            }
-            if lan {
-                self.refuse("lan", format!("it looks for servers on other machines, {NEEDED}"));
-            }
-        }
         if (lan || far.is_some()) && !beyond(peer_listen.value) {
             self.raw.warnings.push(format!(
                 "peer-listen is {}: servers on other machines cannot reach it; 0.0.0.0:{} would be \

@@ -72,9 +72,9 @@ options! {
         "The cluster that this server belongs to. It ignores servers of other clusters";
     "join" "ADDR" ["none"] (many)
         "A server of the cluster on another machine, HOST or HOST:PORT; separate several by commas, or \
-         repeat the option";
+         repeat the option. Needed only with --store memory";
     "cluster-secret-file" "PATH" ["none"]
-        "The file with the cluster's secrets, one per line, readable only by its user. The first encrypts \
+        "With --store memory, the file with the cluster's secrets, one per line, readable only by its user. The first encrypts \
          what servers send each other; any of them decrypts it";
     "cluster-secret" "TEXT" ["none"]
         "The cluster's secret itself. All users of this machine can see flags, so a file is safer";
@@ -164,10 +164,11 @@ options! {
     "max-channels" "N" ["1048576"]
         "The most channels. Beyond that, unused ones are deleted, those without messages for longest first";
     "database" "BOOL" ["true"]
-        "Keep channels and messages in hubbub.db in the data folder, so that a restart forgets nothing";
+        "Deprecated: false means --store memory";
     "store" "URL" ["hubbub.db"]
-        "A PostgreSQL database that all servers of the cluster share, such as postgres://hubbub@db.example.org/hubbub. \
-         All users of this machine can see flags, so a password belongs in the file or the environment";
+        "The database: hubbub.db, which the servers of one machine share; a PostgreSQL address such as \
+         postgres://hubbub@db.example.org/hubbub, for several machines; or memory, which a restart erases. All users of \
+         this machine can see flags, so a password belongs in the file or the environment";
     "keep" "CHANNEL=TIME" ["none"] (many)
         "Channels whose messages are committed to disk before they are acknowledged, and for how long they are kept, \
          such as alerts.>=30d or audit=forever/1GiB";

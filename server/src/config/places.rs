@@ -2,6 +2,7 @@
 //! module; `status` and `shutdown` also ask here where to look. Whether a default has to change because other
 //! servers are running is decided in `crate::start`.
 
+use super::cluster::DEFAULT_CLUSTER;
 use super::sources;
 use super::{show_path, values, Choice, Stage, Surroundings, Wrong};
 use clap::ArgMatches;
@@ -20,6 +21,8 @@ pub struct Finding {
     pub pid_file: PathBuf,
     /// The configured or default data folder.
     pub data_dir: PathBuf,
+    /// The directory of the cluster's SQLite file. `None` with `--data-dir`, which then decides.
+    pub database_dir: Option<PathBuf>,
     /// Whether a pid file or data folder was configured. Then no other hub is considered.
     pub is_exact: bool,
     /// The configured name.
@@ -49,6 +52,7 @@ pub fn find(matches: &ArgMatches, around: &Surroundings) -> Result<Finding, Wron
         return Err(Wrong(stage.errors));
     }
     Ok(Finding {
+        database_dir: database_dir(&data_dir, &cluster.value, around),
         is_exact: pid_file.is_some() || !data_dir.is_default,
         pid_file: pid_file.unwrap_or_else(|| data_dir.value.join(PID_FILE)),
         data_dir: data_dir.value,
@@ -83,6 +87,19 @@ impl Stage {
         let own = run::default_dir(around.runtime_dir.as_deref(), &around.temp_dir, around.user);
         self.choose("run-dir", own, values::path, |path| show_path(path))
     }
+}
+
+/// Returns the default directory of a cluster's SQLite file, which depends only on the user and the cluster's name.
+pub(super) fn database_dir(
+    configured: &Choice<PathBuf>,
+    cluster: &str,
+    around: &Surroundings,
+) -> Option<PathBuf> {
+    let (base, _) = data_dir(around);
+    let cluster = cluster.to_ascii_lowercase();
+    // No server name contains `@`.
+    let directory = if cluster == DEFAULT_CLUSTER { base } else { base.join(format!("@{cluster}")) };
+    configured.is_default.then_some(directory)
 }
 
 /// Turns a host name into a server name: replaces invalid characters by `-`, and drops the domain of a long

@@ -282,7 +282,7 @@ fn the_run_folder() {
 fn servers_to_join_come_from_every_source() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hub.toml");
-    let secret = ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef");
+    let secret = ("HUBBUB_STORE", "postgres://hubbub@db/hubbub");
     let joined = |words: &[&str], variables: &[(&str, &str)]| {
         let variables: Vec<_> = variables.iter().copied().chain([secret]).collect();
         let join = loaded(words, &variables).unwrap().config.cluster.join;

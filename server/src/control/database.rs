@@ -1,8 +1,8 @@
 //! `hubbubd check --database` and `hubbubd backup`: read the database of a hub, also while it runs. Called by `main`.
 
-use super::find::data_dir;
+use super::find::database_dir;
 use crate::config::Finding;
-use crate::data_dir::Marker;
+use crate::data_dir::{Location, Marker};
 use anyhow::{bail, Context};
 use hubbub_hub::Stamp;
 use hubbub_store::{Reader, Report, SqliteReader};
@@ -63,11 +63,16 @@ pub fn backup(wanted: &Finding, to: &Path, out: &mut impl Write) -> anyhow::Resu
     Ok(GOOD)
 }
 
-/// The data folder, unless its server uses PostgreSQL.
+/// Returns the directory of the SQLite file that the options select.
 fn with_file(wanted: &Finding) -> anyhow::Result<PathBuf> {
-    let folder = data_dir(wanted)?;
-    if let Some(store) = Marker::new(&folder).postgres()? {
-        bail!("this server keeps its data in {store}: copy that with pg_dump, and check it with pg_amcheck");
+    let folder = database_dir(wanted)?;
+    match Marker::new(&folder).location()? {
+        Some(Location::Postgres(store)) => {
+            bail!(
+                "this server keeps its data in {store}: copy that with pg_dump, and check it with pg_amcheck"
+            )
+        }
+        Some(Location::Shared(directory)) => Ok(directory),
+        Some(Location::Own) | None => Ok(folder),
     }
-    Ok(folder)
 }

@@ -5,6 +5,7 @@
 use super::pid_file::{self, Found};
 use crate::cluster::discovery::RunDir;
 use crate::config::{Finding, PID_FILE};
+use crate::data_dir::Marker;
 use anyhow::{bail, Context};
 use hubbub_shared::run::{RunFile, Serving, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
@@ -44,9 +45,16 @@ pub fn find(wanted: &Finding) -> anyhow::Result<Target> {
     })
 }
 
-/// The data folder of the hub that the options mean, whether it runs or not.
-pub fn data_dir(wanted: &Finding) -> anyhow::Result<PathBuf> {
+/// Returns the directory that has, or points to, the database of the hub that the options mean, whether it runs or not.
+pub fn database_dir(wanted: &Finding) -> anyhow::Result<PathBuf> {
+    let directory = |run: &RunFile| {
+        let file = Path::new(run.serving.database.as_deref().unwrap_or_default());
+        file.parent().filter(|_| file.is_absolute()).unwrap_or(&run.data_dir).to_owned()
+    };
     let pid_file = match find(wanted)? {
+        Target::Several(running) if running.iter().all(|run| directory(run) == directory(&running[0])) => {
+            return Ok(directory(&running[0]));
+        }
         Target::Several(running) => bail!(which(&running, wanted)),
         Target::PidFile(pid_file) => pid_file,
     };
@@ -54,11 +62,16 @@ pub fn data_dir(wanted: &Finding) -> anyhow::Result<PathBuf> {
         Some(run_dir) if !wanted.is_exact => run_dir.running()?,
         _ => Vec::new(),
     };
-    let found = running.into_iter().find(|run| run.pid_file == pid_file);
-    Ok(match found {
-        Some(run) => run.data_dir,
-        None if pid_file.starts_with(SERVICE_DATA_DIR) => SERVICE_DATA_DIR.into(),
-        None => wanted.data_dir.clone(),
+    Ok(match (running.iter().find(|run| run.pid_file == pid_file), &wanted.database_dir) {
+        (Some(run), _) => directory(run),
+        _ if pid_file.starts_with(SERVICE_DATA_DIR) => SERVICE_DATA_DIR.into(),
+        // A default data directory has a marker of its own only for PostgreSQL or an earlier version.
+        (None, Some(shared))
+            if wanted.name.is_none() || Marker::new(&wanted.data_dir).location()?.is_none() =>
+        {
+            shared.clone()
+        }
+        _ => wanted.data_dir.clone(),
     })
 }
 

@@ -1,7 +1,7 @@
 //! `hubbubd migrate`: copies the data of a stopped server from its file to PostgreSQL, or back. Called by `main`. It never
 //! deletes the source, nor a file that it replaces.
 
-use crate::data_dir::Marker;
+use crate::data_dir::{Location, Marker};
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
 use hubbub_store::{Address, Copied, Database, Kind, Postgres, Sqlite, SqliteReader};
@@ -21,7 +21,7 @@ pub fn migrate_to(store: &Address, folder: &Path, name: &str, out: &mut impl Wri
     let shared = Postgres::open(store.clone(), name, Some(file.server()));
     let copied = copy(&file, &mut shared.with_context(|| format!("cannot open {store}"))?)?;
     Marker::new(folder)
-        .set_store(Some(store))
+        .set_location(&Location::Postgres(store.to_string()))
         .with_context(|| format!("cannot write in {}", folder.display()))?;
     writeln!(out, "{copied} to {store}\nadd to the options of the server: --name {name} --store {store}")?;
     Ok(())
@@ -37,8 +37,7 @@ pub fn migrate_from(store: &Address, folder: &Path, name: &str, out: &mut impl W
     if channels == 0 {
         bail!("no hub has kept anything in {store}: is this the right database?");
     }
-    if shared.watch()?.map(|mut watch| watch.incoming(1)).transpose()?.is_some_and(|names| !names.is_empty())
-    {
+    if !shared.watch()?.incoming(1)?.is_empty() {
         bail!("messages of hubbub_publish wait in {store}: stop the applications, and run a server until hubbub.incoming is empty");
     }
     let cannot = || format!("cannot write in {}", folder.display());
@@ -55,7 +54,7 @@ pub fn migrate_from(store: &Address, folder: &Path, name: &str, out: &mut impl W
     }
     fs::rename(new.join("hubbub.db"), &path).with_context(cannot)?;
     fs::remove_dir_all(&new).and_then(|()| File::open(folder)?.sync_all()).with_context(cannot)?;
-    Marker::new(folder).set_store(None).with_context(cannot)?;
+    Marker::new(folder).set_location(&Location::Own).with_context(cannot)?;
     writeln!(out, "{copied} to {}\nstart the server without --store", path.display())?;
     Ok(())
 }

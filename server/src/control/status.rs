@@ -122,6 +122,9 @@ fn report(pid_file: &Path) -> io::Result<Told> {
         if let Some(peer_addr) = serving.peer_addr {
             text += &format!("peers     {peer_addr}\n");
         }
+        if let Some(database) = &serving.database {
+            text += &format!("database  {}\n", shown(database));
+        }
         // If this user may not read it, the log has the fingerprint too.
         if let Some(Ok(fingerprint)) = serving.tls.as_deref().map(certificates::fingerprint) {
             text += &format!("tls       {fingerprint}\n");

@@ -44,10 +44,10 @@ pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
     let retention = match call.command.text("keep")?.as_deref() {
         None => None,
         Some("none") => Some(None),
-        Some(_) if call.server.store.is_none() => {
-            return Err(Refusal::new(Code::Storage, "this server has no database to keep messages in"));
+        Some(time) => {
+            call.server.engine()?;
+            Some(Some(retention::parse(time).map_err(Refusal::bad_argument)?))
         }
-        Some(time) => Some(Some(retention::parse(time).map_err(Refusal::bad_argument)?)),
     };
     let channel = name.to_owned();
     with_is_unused(call, name, move |asker, is_unused| {

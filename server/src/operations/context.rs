@@ -95,6 +95,11 @@ impl Server {
         }
     }
 
+    /// Makes the store private to this server, which then refuses commands that need shared state.
+    pub fn without_shared_state(self) -> Server {
+        Server { engine: None, ..self }
+    }
+
     /// Returns the interface to the state that all servers share.
     ///
     /// # Errors

@@ -1,79 +1,167 @@
 //! Opens the database at startup. Never replaces a damaged or missing database with an empty one, because a hub without
 //! access records is open to anonymous clients.
 
-use crate::config::Config;
-use crate::data_dir::{Flag, Marker, SQLITE_FILE};
+use super::locate::locate;
+use crate::config::{Config, StoreConfig};
+use crate::data_dir::{has_own_database, restrict_permissions, Flag, Location, Marker, SQLITE_FILE};
 use crate::store::{has_acl, RetentionPolicy};
+use crate::upgrade;
 use anyhow::{anyhow, bail, Context};
+use hubbub_shared::run::RunFile;
 use hubbub_store::{Address, Database, Error, Kind, Postgres, Sqlite};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a server waits for PostgreSQL, or for its own last run to be gone from there. A guess: both may have been
-/// started together.
+/// How long a server waits for PostgreSQL, for its own last run to be gone from there, or for another server's migration.
+/// A guess: they may have been started together.
 const WAIT_FOR_STORE: Duration = Duration::from_secs(30);
+/// A database in memory may take this fraction of `--max-memory`, as a divisor.
+const MEMORY_SHARE: usize = 2;
 
-/// Opens the configured database, if any, and records it in the data directory.
+/// An open database.
+pub struct Opened {
+    /// The write connection.
+    pub database: Box<dyn Database>,
+    /// The directory whose marker describes the database. `None` for one in memory.
+    pub home: Option<PathBuf>,
+    /// The value of [`hubbub_shared::run::Serving::database`].
+    pub description: Option<String>,
+}
+
+/// Opens the configured database, and records it in the data directory. `running` are the servers on this machine.
 ///
 /// # Errors
 ///
 /// Fails with recovery instructions if the server would run without data that it had before.
-pub fn open(config: &Config, data_dir: &Path, name: &str) -> anyhow::Result<Option<Box<dyn Database>>> {
-    let (marker, store) = (Marker::new(data_dir), config.store.as_ref());
-    let cannot_use_marker = || format!("cannot use {}", marker.path().display());
-    let last_postgres = marker.postgres().with_context(cannot_use_marker)?;
-    let mut had_acl = marker.has(Flag::HasAcl).with_context(cannot_use_marker)?;
-    let file = data_dir.join(SQLITE_FILE);
+pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -> anyhow::Result<Opened> {
+    let cluster: Vec<_> =
+        running.iter().filter(|run| run.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
+    let location = check_location(config, data_dir)?;
 
-    if let (Some(address), None) = (&last_postgres, store) {
+    let opened = match &config.store {
+        StoreConfig::Sqlite => {
+            let home = locate(config, data_dir, &cluster)?;
+            check_location(config, &home.directory)?;
+            restrict_permissions(&home.directory)?;
+            let must_exist = home.must_exist || has_own_database(&home.directory)?;
+            let open = if must_exist { Sqlite::open_existing } else { Sqlite::open };
+            let database = retry(|| open(&home.directory))
+                .map_err(|error| with_recovery(error, &home.directory, None))?;
+            let description = home.directory.join(SQLITE_FILE).display().to_string();
+            prepare(Box::new(database), &home.directory, None, description)?
+        }
+        StoreConfig::Postgres(address) => {
+            let was_postgres = matches!(location, Some(Location::Postgres(_)));
+            let open = || match was_postgres {
+                true => Postgres::open_existing((**address).clone(), name),
+                false => Postgres::open((**address).clone(), name, None),
+            };
+            let explain = |error| with_recovery(error, data_dir, Some(address));
+            let mut database = retry(open).map_err(explain)?;
+            if let Some((file, had_acl)) = unused_file(config, data_dir, location)? {
+                upgrade::run(&mut database).map_err(explain)?;
+                if had_acl && !has_acl(&database).map_err(explain)? {
+                    bail!(
+                        "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate --to` first",
+                        file.display()
+                    );
+                }
+                log::warn!("the messages and accounts in hubbub.db are not used with --store: hubbubd migrate moves them");
+            }
+            prepare(Box::new(database), data_dir, Some(address), address.to_string())?
+        }
+        StoreConfig::Memory | StoreConfig::MemoryCluster => {
+            if let Some((file, true)) = unused_file(config, data_dir, location)? {
+                bail!(
+                    "the hub in {} has accounts or rules, which --store memory would ignore: start without that option, or \
+                     with another --data-dir",
+                    file.display()
+                );
+            }
+            let mut database = Sqlite::in_memory(config.limits.max_memory / MEMORY_SHARE)?;
+            upgrade::run(&mut database)?;
+            let description = matches!(config.store, StoreConfig::Memory).then(|| config.store.to_string());
+            Opened { database: Box::new(database), home: None, description }
+        }
+    };
+
+    let is_postgres =
+        |database: &Option<String>| database.as_ref().is_some_and(|it| it.starts_with("postgres"));
+    for run in cluster {
+        // Two addresses may name the same PostgreSQL.
+        let may_link = run.serving.database == opened.description
+            && !matches!(config.store, StoreConfig::Memory)
+            || is_postgres(&run.serving.database) && is_postgres(&opened.description);
+        if !may_link {
+            log::warn!(
+                server = run.serving.name.as_str();
+                "a server of this cluster will not be linked, because the two share no database: give both the same \
+                 --store, and with --store memory the same --cluster-secret-file"
+            );
+        }
+    }
+    Ok(opened)
+}
+
+/// Returns the database that a directory belongs to. Fails if that is PostgreSQL and `--store` was forgotten.
+fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Location>> {
+    let marker = Marker::new(directory);
+    let location = marker.location().with_context(|| format!("cannot read {}", marker.path().display()))?;
+    if let (Some(Location::Postgres(address)), None) = (&location, config.store.postgres()) {
         bail!(
             "the data of this server is in {address}: start it with --store, or copy the data back with `hubbubd migrate \
              --from`. To start without that data and its accounts, delete {}",
             marker.path().display()
         );
     }
-    let leaves_sqlite = last_postgres.is_none() && file.exists() && (store.is_some() || !config.database);
-    if leaves_sqlite && !had_acl {
-        // Earlier versions wrote no marker.
-        let found = Sqlite::open_existing(data_dir).and_then(|database| has_acl(&database));
-        had_acl = found.map_err(|error| with_recovery(error, data_dir, None))?;
-    }
+    Ok(location)
+}
 
-    let explain = |error| with_recovery(error, data_dir, store);
-    let mut database: Box<dyn Database> = match store {
-        Some(store) => Box::new(open_postgres(store, name, last_postgres.is_some()).map_err(explain)?),
-        None if config.database => Box::new(open_sqlite(data_dir, &marker).map_err(explain)?),
-        None if had_acl => bail!(
-            "the hub in {} has accounts or rules, which --database=false would ignore: start without that option, or \
-             with another --data-dir",
-            data_dir.display()
-        ),
-        None => return Ok(None),
-    };
+/// Imports the data of earlier versions, checks that no accounts were lost, and records the database in `home`.
+fn prepare(
+    mut database: Box<dyn Database>,
+    home: &Path,
+    postgres: Option<&Address>,
+    description: String,
+) -> anyhow::Result<Opened> {
+    let (marker, explain) = (Marker::new(home), |error| with_recovery(error, home, postgres));
+    let cannot_use_marker = || format!("cannot use {}", marker.path().display());
+    upgrade::run(&mut *database).map_err(explain)?;
 
-    crate::upgrade::run(&mut *database).map_err(explain)?;
     let has_acl = has_acl(&*database).map_err(explain)?;
-    if had_acl && !has_acl {
-        if leaves_sqlite {
-            bail!(
-                "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate --to` first",
-                file.display()
-            );
-        }
-        let message = "the database has lost its accounts and rules".to_owned();
-        return Err(explain(Error { kind: Kind::Damaged, message }));
+    if !has_acl && marker.has(Flag::HasAcl).with_context(cannot_use_marker)? {
+        return Err(explain(Error::new(Kind::Damaged, "the database has lost its accounts and rules")));
     }
-    if leaves_sqlite {
-        log::warn!(
-            "the messages and accounts in hubbub.db are not used with --store: hubbubd migrate moves them"
-        );
-    }
-
-    marker.set_store(store).with_context(cannot_use_marker)?;
+    let location = postgres.map_or(Location::Own, |address| Location::Postgres(address.to_string()));
+    marker.set_location(&location).with_context(cannot_use_marker)?;
     if has_acl {
         marker.set(Flag::HasAcl).with_context(cannot_use_marker)?;
     }
-    Ok(Some(database))
+    Ok(Opened { database, home: Some(home.to_owned()), description: Some(description) })
+}
+
+/// Returns the SQLite file that the server would use without `--store`, if it exists, and whether it has accounts or rules.
+fn unused_file(
+    config: &Config,
+    data_dir: &Path,
+    location: Option<Location>,
+) -> anyhow::Result<Option<(PathBuf, bool)>> {
+    let home = match (location, &config.database_dir) {
+        (Some(Location::Postgres(_)), _) => return Ok(None),
+        (Some(Location::Shared(directory)), _) => directory,
+        (None, Some(directory)) if !has_own_database(data_dir)? => directory.clone(),
+        _ => data_dir.to_owned(),
+    };
+    let (marker, file) = (Marker::new(&home), home.join(SQLITE_FILE));
+    if marker.has(Flag::HasAcl)? {
+        return Ok(Some((file, true)));
+    }
+    if !file.exists() || !has_own_database(&home)? {
+        return Ok(None);
+    }
+    // Earlier versions wrote no marker.
+    let had_acl = upgrade::file_has_acl(&home).map_err(|error| with_recovery(error, &home, None))?;
+    Ok(Some((file, had_acl)))
 }
 
 /// Stores the configured retention options, and fills in the omitted limits from earlier runs.
@@ -113,24 +201,10 @@ pub fn with_recovery(error: Error, data_dir: &Path, store: Option<&Address>) -> 
     }
 }
 
-fn open_sqlite(data_dir: &Path, marker: &Marker) -> Result<Sqlite, Error> {
-    let exists = |suffix| data_dir.join(format!("{SQLITE_FILE}{suffix}")).exists();
-    if marker.path().exists() || ["", "-wal", ".lock"].into_iter().any(exists) {
-        Sqlite::open_existing(data_dir)
-    } else {
-        Sqlite::open(data_dir)
-    }
-}
-
-fn open_postgres(store: &Address, name: &str, must_exist: bool) -> Result<Postgres, Error> {
+fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
     let (deadline, mut has_warned) = (Instant::now() + WAIT_FOR_STORE, false);
     loop {
-        let opened = if must_exist {
-            Postgres::open_existing(store.clone(), name)
-        } else {
-            Postgres::open(store.clone(), name, None)
-        };
-        match opened {
+        match open() {
             Err(error) if matches!(error.kind, Kind::Away | Kind::InUse) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_warned, true) {
                     log::warn!("{error}; trying again for {} seconds", WAIT_FOR_STORE.as_secs());

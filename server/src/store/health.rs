@@ -4,9 +4,10 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::{Error, Kind, Promise};
 
-/// A promise, as `servers` and `/v1/health` show it.
-pub fn describe(promise: Promise) -> StoreInfo {
+/// Describes a promise for `servers` and `/v1/health`. An SQLite database that works needs no description.
+pub fn describe(promise: Promise) -> Option<StoreInfo> {
     let (word, about) = match promise {
+        Promise::LocalFile => return None,
         Promise::TwoMachines => (
             "two-machines",
             "has a synchronous replica: a kept message that is answered ok is on two machines",
@@ -27,18 +28,20 @@ pub fn describe(promise: Promise) -> StoreInfo {
         }
     };
     let writable = !matches!(promise, Promise::NoReplica | Promise::Unavailable);
-    StoreInfo { writable, promise: word.to_owned(), about: format!("PostgreSQL {about}") }
+    let subject = if promise == Promise::Unavailable { "the database" } else { "PostgreSQL" };
+    Some(StoreInfo { writable, promise: word.to_owned(), about: format!("{subject} {about}") })
 }
 
-/// What a client is told if the database does not take its message.
-pub fn refusal(error: &Error, is_shared: bool) -> Refusal {
-    let message = match (error.kind, is_shared) {
-        (Kind::Unsure, _) => "the database has not confirmed this message, so it may be kept or not; try again later, with the same key \
-             if it must not be there twice",
-        (Kind::Full, true) => "the disk of the database is full, so this message is not kept; try again later",
-        (_, true) => "the database takes no messages right now, so this one is not kept; try again later",
-        (Kind::Full, false) => "the disk of this server is full, so it cannot keep this message; try again later",
-        (_, false) => "this server cannot write to its disk, so it cannot keep this message; try again later",
+/// Returns the error for a client whose write has failed.
+pub fn refusal(error: &Error) -> Refusal {
+    let message = match error.kind {
+        Kind::Unsure => {
+            "the database has not confirmed this, so it may be stored or not; try again later, with the same key \
+             if it must not be there twice"
+        }
+        Kind::Full => "the disk of the database is full, so this was not stored; try again later",
+        Kind::Io => "the disk of the database has failed, so this was not stored; try again later",
+        _ => "the database accepts no writes right now, so this was not stored; try again later",
     };
     Refusal::new(Code::Storage, message)
 }

@@ -22,7 +22,7 @@ use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::order::End;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, Hub, Now, Restored, Retention, Scheduled, Topic};
+use hubbub_hub::{memory, Batch, Hub, Restored, Retention, Scheduled, Topic};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
@@ -106,20 +106,16 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
             created_ms: row.created_ms,
             last_seq: row.last_seq,
             messages: row.published,
+            is_on_disk: row.has_messages,
             kept: row.stays.then(|| row.topic.map(topic)),
             deleted_ms: row.deleted_ms,
         });
         left_out += usize::from(!restored);
     })?;
-    if let Some((origin, mut watch)) = database.origin().zip(database.watch()?) {
-        hub.channels.order.begin(origin);
-        watch.ends(0, &mut |name, last| {
-            // Also those that only other servers have published to.
-            if let Ok(channel) = hub.channels.open(name, Now::read()) {
-                channel.begin_at(End { seq: last.seq, place: last.place });
-            }
-        })?;
-    }
+    hub.channels.order.begin(database.origin());
+    database.watch()?.ends(0, &mut |name, last| {
+        hub.channels.begin_at(name, End { seq: last.seq, place: last.place });
+    })?;
     if left_out > 0 {
         log::warn!(channels = left_out; "there is no room for all channels of the database");
     }
@@ -239,20 +235,19 @@ impl Store {
         memory::may_hold(self.shared.queue.lock().bytes + bytes)
     }
 
-    /// What a shared database promises right now.
+    /// Returns what a commit survives right now. `None` for an SQLite database that works.
     pub fn health(&self) -> Option<StoreInfo> {
         let promise = (*self.shared.promise.lock())?;
         let is_failing = promise != Promise::NoReplica && self.shared.is_failing.load(Ordering::Relaxed);
-        Some(health::describe(if is_failing { Promise::Unavailable } else { promise }))
+        health::describe(if is_failing { Promise::Unavailable } else { promise })
     }
 
-    /// A shared database was asked what it promises. The log tells of changes.
+    /// Records what a commit survives, and logs changes.
     pub fn note_promise(&self, promise: Promise) {
         let before = self.shared.promise.lock().replace(promise);
-        if before != Some(promise) {
+        if let Some(info) = health::describe(promise).filter(|_| before != Some(promise)) {
             let is_news = before.is_some() && promise != Promise::TwoMachines;
-            let level = if is_news { log::Level::Warn } else { log::Level::Info };
-            log::log!(level, "{}", health::describe(promise).about);
+            log::log!(if is_news { log::Level::Warn } else { log::Level::Info }, "{}", info.about);
         }
     }
 
@@ -352,10 +347,10 @@ impl Writer {
 
     /// Writes the jobs in one transaction.
     fn commit(&mut self, mut jobs: Vec<Box<dyn Job>>) {
-        let (is_shared, hub) = (self.saver.database.origin().is_some(), self.saver.hub.clone());
+        let hub = self.saver.hub.clone();
         let doubts = self.doubts.len();
         jobs.splice(..0, self.doubts.drain(..));
-        let adds: Vec<Adds> = jobs.iter().filter(|_| is_shared).flat_map(|job| job.adds()).collect();
+        let adds: Vec<Adds> = jobs.iter().flat_map(|job| job.adds()).collect();
         let is_relaxed = !jobs.is_empty() && jobs.iter().all(|job| job.durability() == Durability::Soon);
         let durability = if is_relaxed { Durability::Soon } else { Durability::Disk };
         let written = if !is_relaxed && *self.shared.promise.lock() == Some(Promise::NoReplica) {
@@ -387,7 +382,7 @@ impl Writer {
                 log::warn!("cannot record in the data directory that the hub has accounts: {error}");
             }
         }
-        let result = written.map_err(|error| health::refusal(&error, is_shared));
+        let result = written.map_err(|error| health::refusal(&error));
         let then = |job: Box<dyn Job>| -> Then {
             let result = result.clone();
             Box::new(move |hub, batch| job.finish(result, hub, batch))

@@ -151,10 +151,7 @@ impl Saver {
         let hub = self.hub.clone();
         let name = |(channel, _): &(Arc<Channel>, Unsaved)| channel.name.to_string();
         let add = |channel| Adds { channel, keys: Vec::new() };
-        let adds: Vec<Adds> = match self.database.origin() {
-            Some(_) => channels.iter().map(name).map(add).collect(),
-            None => Vec::new(),
-        };
+        let adds: Vec<Adds> = channels.iter().map(name).map(add).collect();
         self.transact(Durability::Soon, &adds, |transaction| {
             channels.iter().try_for_each(|(channel, unsaved)| save(transaction, channel, unsaved, &hub))
         })?;
@@ -179,8 +176,7 @@ impl Saver {
                 transaction.commit()
             });
             tries += 1;
-            let is_last = tries == MAX_TRIES || self.database.origin().is_none();
-            if is_last || !matches!(&written, Err(error) if error.kind == Kind::InUse) {
+            if tries == MAX_TRIES || !matches!(&written, Err(error) if error.kind == Kind::InUse) {
                 break written;
             }
         };
@@ -260,6 +256,7 @@ pub fn save_channel(
             bytes,
         }),
         deleted_ms: hub.channels.deleted_at(name),
+        ..store::Channel::default()
     })
 }
 

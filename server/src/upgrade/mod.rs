@@ -2,6 +2,10 @@
 //!
 //! Each importer removes the rows that it converts, keeps their ids, and merges them with existing data.
 
+mod files;
+
+pub use files::{adopt_default_directories, file_has_acl, unmerged_directories};
+
 use hubbub_store::{repository, Database, Durability, Error, Transaction};
 
 type Importer = fn(&mut dyn Transaction) -> Result<(), Error>;

@@ -44,7 +44,7 @@ pub fn copy(
     })?;
     lists.queues(&mut |queue, _| {
         attempt(&mut || {
-            let seen = if from.origin().is_some() { copying.seen_of_all(&queue)? } else { queue.seen };
+            let seen = copying.seen_of_all(&queue)?;
             copying.queue(&Queue { seen, ..queue })
         });
     })?;
@@ -76,7 +76,7 @@ struct Copying<'a> {
 
 impl Copying<'_> {
     fn channel(&mut self, channel: &Channel<'_>, progress: &mut dyn FnMut(u64)) -> Result<(), Error> {
-        let (name, own, is_shared) = (channel.name, self.to.server(), self.to.origin().is_some());
+        let (name, own) = (channel.name, self.to.server());
         let mut next = Some(0);
         while let Some(after) = next {
             let page = self.reader.replay(after, Some(&[name]), &mut |_| true, PAGE, PAGE_BYTES)?;
@@ -84,16 +84,9 @@ impl Copying<'_> {
             let mut transaction = self.to.begin(Durability::Soon, &[adds(name)])?;
             for (_, record) in page.iter() {
                 let server = record.server.or(Some(self.server)).filter(|server| *server != own);
-                let record = Record { server, ..record };
-                match is_shared {
-                    true => transaction.save(name, &record)?,
-                    // A file has one message at each place, and this finds a free one.
-                    false => drop(transaction.import(name, &record, None)?),
-                }
+                transaction.save(name, &Record { server, ..record })?;
             }
-            // An import counts too, so the count comes last.
-            let published = if next.is_none() { channel.published } else { 0 };
-            transaction.set_channel(&Channel { published, ..*channel })?;
+            transaction.set_channel(channel)?;
             if next.is_none() && channel.keep.is_some() {
                 transaction.continue_after(name, channel.last_seq)?;
             }

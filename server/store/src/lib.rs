@@ -1,7 +1,6 @@
-//! The database of one server: messages, channels, schedules and the queues of groups, in one SQLite file,
-//! `hubbub.db`, or in a PostgreSQL database that all servers share.
+//! The database that all servers of a hub share: an SQLite file, `hubbub.db`, or a PostgreSQL database.
 //!
-//! This crate is plain functions that block: it starts no thread and knows no async runtime. The server
+//! This crate is plain functions that block: it knows no async runtime. The server
 //! calls [`Database`] from the one thread that writes, and any number of [`Reader`]s from threads for blocking work.
 //!
 //! Whatever is written or read is borrowed ([`Record`], [`Channel`], …), so that a message costs no allocation here.
@@ -105,6 +104,8 @@ pub struct Channel<'a> {
     /// When it was last deleted, in milliseconds since 1970. A channel that does not stay and has nothing published
     /// exists only to remember that.
     pub deleted_ms: Option<i64>,
+    /// Whether any server has stored messages in it. Ignored when it is written.
+    pub has_messages: bool,
 }
 
 /// What a channel is about.

@@ -1,5 +1,5 @@
-//! What a database does for a server. [`crate::Sqlite`] is one in a file of the server's own, [`crate::Postgres`] one that all
-//! servers of a cluster share.
+//! The interface of a database. [`crate::Sqlite`] is shared by the servers of one machine, and [`crate::Postgres`] by those of
+//! several.
 
 use crate::{Channel, Error, Job, Page, Queue, Record, Schedule, Sql, Taken};
 use std::path::Path;
@@ -52,16 +52,12 @@ pub trait Database: Send {
     fn server(&self) -> u16;
     /// The largest place ever written. New ones must be larger, even if the clock went back.
     fn last_place(&self) -> u64;
-    /// If all servers share the database: the `origin` of the messages that they number together, those of durable channels.
-    fn origin(&self) -> Option<&str> {
-        None
-    }
+    /// Returns the `origin` of the messages that all servers number together, those of durable channels.
+    fn origin(&self) -> &str;
     /// Opens a reader. It works beside this writer, on any thread.
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
-    /// Waits for what others write, if somebody else writes.
-    fn watch(&self) -> Result<Option<Box<dyn Watch>>, Error> {
-        Ok(None)
-    }
+    /// Opens a connection that observes what others write.
+    fn watch(&self) -> Result<Box<dyn Watch>, Error>;
     /// Begins a transaction. Nothing of it is there until it is committed.
     fn begin<'a>(
         &'a mut self,
@@ -89,10 +85,8 @@ pub trait Transaction: Sql {
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
     /// The place of a channel's last message, or 0. A new one must have a later place.
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error>;
-    /// Has the common numbers of a channel begin after this one, if servers share the database and have given none yet.
-    fn continue_after(&mut self, _channel: &str, _seq: u64) -> Result<(), Error> {
-        Ok(())
-    }
+    /// Makes the common sequence numbers of a channel continue after `seq`, unless they have begun.
+    fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
     /// Whether a message of this server is there, after its commit has ended in [`crate::Kind::Unsure`].
     fn has_own(&mut self, _channel: &str, _place: u64) -> Result<bool, Error> {
         Ok(false)
@@ -176,9 +170,7 @@ pub trait Reader: Sql + Send {
         bytes: usize,
     ) -> Result<Page, Error>;
     /// The next messages of a channel that servers number together, after a place.
-    fn follow(&self, _channel: &str, _after: u64, _most: usize, _bytes: usize) -> Result<Page, Error> {
-        Ok(Page::default())
-    }
+    fn follow(&self, channel: &str, after: u64, most: usize, bytes: usize) -> Result<Page, Error>;
     /// Returns whether a channel is stored as durable. An unknown channel is not.
     fn is_durable(&self, channel: &str) -> Result<bool, Error>;
     /// How many messages all channels have.
@@ -212,6 +204,8 @@ pub enum Promise {
     Unavailable,
     /// Nothing: a commit would wait for a replica that is away.
     NoReplica,
+    /// It survives a crash, but not the loss of the SQLite file.
+    LocalFile,
     /// It survives a crash, but not the loss of the database's disk.
     OneMachine,
     /// It survives the loss of one of two machines, except in its first moments.
@@ -226,8 +220,7 @@ pub trait Watch: Send {
     fn wait(&mut self, most: Duration) -> Result<(), Error>;
     /// The channels of the first messages that applications have published, if this server is to take them.
     fn incoming(&mut self, most: usize) -> Result<Vec<String>, Error>;
-    /// Calls `each` for every channel that servers number together and that has something after a place. After 0, that
-    /// includes the other channels with messages.
+    /// Calls `each` for every channel that servers number together and whose last message is at or after a place.
     fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error>;
     /// What a commit survives right now.
     fn promise(&mut self) -> Result<Promise, Error>;

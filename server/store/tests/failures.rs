@@ -225,14 +225,21 @@ fn damage_in_a_large_file_is_found_by_its_first_reader_and_refused_at_the_next_s
 }
 
 #[test]
-fn a_database_has_one_writer() {
+fn concurrent_writers_create_one_database_and_number_a_channel_together() {
     let folder = tempfile::tempdir().unwrap();
-    let first = open(folder.path());
-    let error = Sqlite::open(folder.path()).unwrap_err();
-    assert_eq!(error.kind, Kind::InUse);
-    assert!(error.message.contains("hubbub.db.lock"), "{error}");
-    drop(first);
-    open(folder.path());
+    let all_open = std::sync::Barrier::new(3);
+    let write = || {
+        let mut database = open(folder.path());
+        all_open.wait();
+        (0..200).map(|_| append(&mut database, Durability::Soon, "x").unwrap().1).collect::<Vec<_>>()
+    };
+    let mut numbers: Vec<u64> = std::thread::scope(|scope| {
+        [(); 3].map(|()| scope.spawn(write)).into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
+
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(1..=600));
+    assert_eq!(all(&open(folder.path())).len(), 600);
 }
 
 #[test]

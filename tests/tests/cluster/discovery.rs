@@ -63,19 +63,19 @@ fn a_server_that_comes_later_is_told_to_those_who_watch() {
 
 #[test]
 fn servers_of_different_run_folders_are_joined_by_an_address() {
-    let alpha = hub::builder().name("alpha").start();
+    let alpha = hub::builder().live_only().name("alpha").start();
     let join = |to: &hub::Hub| ["--join".to_owned(), to.peer_addr().to_string()];
-    let beta = hub::builder().name("beta").args(join(&alpha)).start();
+    let beta = hub::builder().live_only().name("beta").args(join(&alpha)).start();
     // It is told of one server, which tells it of the other.
-    let gamma = hub::builder().name("gamma").args(join(&beta)).start();
+    let gamma = hub::builder().live_only().name("gamma").args(join(&beta)).start();
     took("joined by address after", wait_one_hub(&[&alpha, &beta, &gamma], PATIENCE));
 }
 
 #[test]
 fn who_joins_need_not_be_the_later_one() {
     let free = port::reserve();
-    let alpha = hub::builder().name("alpha").args(["--join", &free.to_string()]).start();
-    let beta = hub::builder().name("beta").peer_listen(free).start();
+    let alpha = hub::builder().live_only().name("alpha").args(["--join", &free.to_string()]).start();
+    let beta = hub::builder().live_only().name("beta").peer_listen(free).start();
     took("found after", wait_one_hub(&[&alpha, &beta], PATIENCE));
 }
 
@@ -111,9 +111,10 @@ fn the_second_of_two_servers_of_a_name_in_a_run_folder_does_not_start() {
 
 #[test]
 fn without_a_secret_a_server_of_the_same_name_ends_nobody() {
-    let first = hub::builder().name("alpha").start();
-    let join = first.peer_addr().to_string();
-    let second = hub::builder().name("alpha").args(["--join", &join]).start();
+    let start =
+        |join: String| hub::builder().name("alpha").args(["--store", "memory", "--join", &join]).start();
+    let first = start(port::reserve().to_string());
+    let second = start(first.peer_addr().to_string());
     for hub in [&first, &second] {
         let mut client = hub.operator();
         client.ask("subscribe ops").ok();
@@ -127,7 +128,7 @@ fn without_a_secret_a_server_of_the_same_name_ends_nobody() {
 
 #[test]
 fn the_later_of_two_servers_of_a_name_goes_when_they_meet() {
-    let builder = || hub::builder().env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster");
+    let builder = || hub::builder().live_only();
     let first = builder().name("alpha").start();
     let mut watcher = first.client(Encoding::Json);
     watcher.ask("subscribe ops").ok();
@@ -150,7 +151,7 @@ fn a_server_serves_alone_while_nobody_answers_where_it_was_told_to_look() {
     let nobody = Nobody::hold();
     let name = "no-such-host.invalid:7412";
     let builder = hub::builder().args(["--join", &nobody.addr().to_string(), "--join", name]).name("alpha");
-    let alpha = builder.env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster").start();
+    let alpha = builder.live_only().start();
     wait_one_hub(&[&alpha], PATIENCE);
     alpha.logged("cannot resolve");
     alpha.logged("no server of this cluster has answered there yet");

@@ -15,7 +15,7 @@ fn write_secrets(path: &Path, secrets: &[&str]) {
 }
 
 fn with_secret(builder: hub::Builder, file: &Path) -> hub::Builder {
-    builder.args(["--cluster-secret-file", file.to_str().unwrap()])
+    builder.args(["--store", "memory", "--cluster-secret-file", file.to_str().unwrap()])
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn who_has_the_secret_joins_and_who_has_another_or_none_does_not() {
     let beta = with_secret(builder("beta"), &right).start();
     wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
     let stranger = with_secret(builder("stranger"), &wrong).start();
-    let naked = builder("naked").start();
+    let naked = builder("naked").args(["--store", "memory"]).start();
     // Those who are outside are told why they may be; those who are inside who knocked.
     for hub in [&stranger, &naked, &alpha] {
         let is_warning = |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
@@ -49,10 +49,13 @@ fn who_has_the_secret_joins_and_who_has_another_or_none_does_not() {
 
 #[test]
 fn without_a_secret_no_server_listens_beyond_this_machine() {
-    let refused = hub::builder().peer_listen("0.0.0.0:0").try_start().err().expect("it is refused");
-    assert!(refused.contains("--cluster-secret-file") && refused.contains("peer-listen"), "{refused}");
-    let refused = hub::builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("refused");
-    assert!(refused.contains("--cluster-secret-file") && refused.contains("192.0.2.1"), "{refused}");
+    for (store, fix) in [("memory", "--cluster-secret-file"), ("hubbub.db", "--store postgres://")] {
+        let builder = || hub::builder().args(["--store", store]);
+        let refused = builder().peer_listen("0.0.0.0:0").try_start().err().expect("it is refused");
+        assert!(refused.contains(fix) && refused.contains("peer-listen"), "{refused}");
+        let refused = builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("refused");
+        assert!(refused.contains(fix) && refused.contains("192.0.2.1"), "{refused}");
+    }
 }
 
 #[test]

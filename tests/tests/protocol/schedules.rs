@@ -94,7 +94,7 @@ fn headers_and_json_are_published_as_they_were_scheduled() {
 
 #[test]
 fn without_a_database_schedules_are_only_in_memory() {
-    let hub = hub::builder().args(["--database=false"]).start();
+    let hub = hub::builder().args(["--store=memory"]).start();
     let mut client = hub.client(Encoding::Text);
     let said = client.ask("schedule ops 1h x").lines()[0].clone();
     assert!(said.ends_with("Z; a restart of this server forgets it"), "{said}");

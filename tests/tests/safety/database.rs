@@ -3,8 +3,7 @@
 use crate::fixture::{login, token, try_login, with_admin, PASSWORD};
 use hubbub_tests::disk::Store;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub};
-use rustix::process::Signal;
+use hubbub_tests::{on_every_store, Disk, Encoding, Hub};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -120,7 +119,7 @@ fn a_lost_write_ahead_log_undoes_no_logout() {
 fn rows_that_a_salvage_has_lost_fail_the_check_and_stop_the_start() {
     for (loss, remedy) in [
         ("DELETE FROM channel", "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"),
-        ("DELETE FROM server", "INSERT INTO server VALUES (random() & 65535, 0)"),
+        ("DELETE FROM hub", "INSERT INTO hub VALUES ('hub-repaired', NULL)"),
     ] {
         let disk = Store::Sqlite.disk().unwrap();
         let token = create_closed_hub(&disk);
@@ -141,7 +140,7 @@ fn a_data_directory_without_a_marker_is_protected_too() {
     let disk = Store::Sqlite.disk().unwrap();
     create_closed_hub(&disk);
     fs::remove_file(disk.path().join("store")).unwrap();
-    assert_refused(|| disk.hub().args(["--database=false"]), "has accounts");
+    assert_refused(|| disk.hub().args(["--store=memory"]), "has accounts");
     fs::remove_file(disk.path().join("hubbub.db")).unwrap();
     assert_refused(|| disk.hub(), "missing");
 }
@@ -202,7 +201,7 @@ fn the_rule_of_a_lost_account_keeps_the_hub_closed(disk: &Disk) {
 
 fn disabling_the_database_does_not_bypass_accounts(disk: &Disk) {
     let token = create_closed_hub(disk);
-    assert_refused(|| hub::builder().data_dir(disk.path()).args(["--database=false"]), "accounts");
+    assert_refused(|| hub::builder().data_dir(disk.path()).args(["--store=memory"]), "accounts");
     assert_closed(&disk.hub().start(), &token);
 }
 
@@ -250,41 +249,12 @@ fn data_files_are_private_in_an_existing_directory() {
     }
 }
 
-fn accepts(hub: &Hub, command: &str) -> Option<()> {
-    hub.client(Encoding::Json).ask(command).whole().get("ok").map(drop)
-}
-
 #[test]
-fn a_new_server_is_closed_until_it_has_the_access_records_of_its_cluster() {
+fn a_new_local_server_has_the_accounts_of_its_cluster_without_a_link() {
     let disk = Store::Sqlite.disk().unwrap();
     let token = create_closed_hub(&disk);
     let alpha = disk.hub().start();
     alpha.process().pause();
-    let joining = hub::builder().name("beta").args(["--join", &alpha.peer_addr().to_string()]).start();
-    let local = hub::builder().name("gamma").run_dir(alpha.run_dir()).start();
-    for hub in [&joining, &local] {
-        assert_eq!(hub.client(Encoding::Json).ask("subscribe >").code(), "not-allowed");
-        assert!([401, 403].contains(&hub.http("PUT /ops", &[], "x").status));
-    }
 
-    alpha.process().signal(Signal::CONT);
-    hubbub_tests::cluster::wait_one_hub(&[&alpha, &joining, &local], wait::PATIENCE);
-    assert_closed(&joining, &token);
-    assert_closed(&local, &token);
-}
-
-#[test]
-fn a_new_server_of_an_open_cluster_opens_after_its_first_link() {
-    let (alpha, disk) = (hub::builder().name("first").start(), Store::Sqlite.disk().unwrap());
-    let start = || disk.hub().args(["--join", &alpha.peer_addr().to_string()]).start();
-    alpha.process().pause();
-    let hub = start();
-    assert_eq!(accepts(&hub, "subscribe ops"), None);
-    alpha.process().signal(Signal::CONT);
-    wait::until("anonymous access", || accepts(&hub, "subscribe ops"));
-    wait::until("the marker", || fs::read_to_string(disk.path().join("store")).unwrap().find("joined"));
-
-    hub.kill();
-    alpha.process().pause();
-    assert_eq!(accepts(&start(), "subscribe ops"), Some(()));
+    assert_closed(&hub::builder().name("beta").run_dir(alpha.run_dir()).start(), &token);
 }

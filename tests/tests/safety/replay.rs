@@ -157,7 +157,7 @@ fn numbers(subscriber: &mut Client) -> Vec<usize> {
 
 #[test]
 fn a_replay_from_memory_may_be_larger_than_the_queue() {
-    for database in ["--database=true", "--database=false"] {
+    for database in ["--store=hubbub.db", "--store=memory"] {
         assert_replays_all(&[Hub::with(["--max-queue", "128KiB", database])], 10, 200);
     }
 }
@@ -227,7 +227,7 @@ fn a_cursor_does_not_move_past_a_channel_that_is_denied_for_a_while() {
 
 #[test]
 fn a_replay_ends_if_its_cursor_is_the_end_of_a_page() {
-    let cluster = Cluster::with(2, |_, hub| hub.args(["--database=false"]));
+    let cluster = Cluster::with(2, |_, hub| hub.live_only());
     cluster.wait_joined();
     let mut publisher = cluster.client(0, Encoding::Json);
     for n in 0..22 {

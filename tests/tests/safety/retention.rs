@@ -140,7 +140,7 @@ fn a_dead_letter_is_retried_until_the_database_accepts_it() {
 
 #[test]
 fn dead_letters_are_delivered_without_a_database() {
-    let hub = Hub::with(["--database=false"]);
+    let hub = Hub::with(["--store=memory"]);
     assert_eq!(fail_jobs(&hub, 1).event().get("data"), "x");
 }
 

@@ -3,6 +3,22 @@
 CREATE FUNCTION now_ms() RETURNS bigint LANGUAGE sql STABLE
 AS $$ SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint $$;
 
+-- The origin of the source, while `hubbubd migrate` fills this database.
+ALTER TABLE hub ADD COLUMN copying_from text;
+
+-- Discovery and link authentication. See src/repository/peers.rs.
+CREATE TABLE peer (
+    id text PRIMARY KEY,
+    name text NOT NULL,
+    address text NOT NULL,
+    renewed_ms bigint NOT NULL
+);
+CREATE TABLE cluster_secret (
+    secret text PRIMARY KEY,
+    active_ms bigint NOT NULL
+);
+INSERT INTO cluster_secret VALUES (replace(gen_random_uuid()::text || gen_random_uuid()::text, '-', ''), 0);
+
 -- Staging tables for the data of earlier versions. The server imports their rows at startup.
 ALTER TABLE schedule RENAME TO legacy_schedule;
 ALTER TABLE queue RENAME TO legacy_queue;

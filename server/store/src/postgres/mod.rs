@@ -64,6 +64,11 @@ impl Postgres {
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
         connection.execute(insert, &[&name, &wish.map(i32::from)])?;
+        // A server that is merely reconnecting registers again.
+        let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
+            ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
+        connection.script(delete_stopped)?;
         connection.script("RESET synchronous_commit")?;
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),
             (SELECT coalesce(max(last_place), 0) FROM hubbub.channel) FROM hubbub.server WHERE name = $1";
@@ -127,16 +132,16 @@ impl Database for Postgres {
         self.last_place
     }
 
-    fn origin(&self) -> Option<&str> {
-        Some(&self.origin)
+    fn origin(&self) -> &str {
+        &self.origin
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
         Ok(Box::new(PostgresReader::new(self.address.clone(), self.server, self.origin.clone())))
     }
 
-    fn watch(&self) -> Result<Option<Box<dyn Watch>>, Error> {
-        Ok(Some(Box::new(PostgresWatch::new(self.address.clone()))))
+    fn watch(&self) -> Result<Box<dyn Watch>, Error> {
+        Ok(Box::new(PostgresWatch::new(self.address.clone())))
     }
 
     fn begin<'a>(

@@ -218,7 +218,7 @@ impl Reader for PostgresReader {
 
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
         let select = "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, topic, topic_by,
-            topic_at_ms, kept, keep_ms, keep_bytes, deleted_ms
+            topic_at_ms, kept, keep_ms, keep_bytes, deleted_ms, messages > 0
             FROM hubbub.channel LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1 WHERE name IS NOT NULL";
         for row in self.rows(select, &[&self.server])? {
             let number = |column| row.get::<_, Option<i64>>(column).map(|number| number as u64);
@@ -236,6 +236,7 @@ impl Reader for PostgresReader {
                 topic,
                 keep: row.get::<_, bool>(8).then(|| Keep { ms: number(9), bytes: number(10) }),
                 deleted_ms: row.get(11),
+                has_messages: row.get(12),
             });
         }
         Ok(())

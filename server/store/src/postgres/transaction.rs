@@ -312,7 +312,7 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn set_channel(&mut self, channel: &Channel<'_>) -> Result<(), Error> {
-        let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms } = *channel;
+        let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms, .. } = *channel;
         self.count(name, last_seq, published, created_ms)?;
         let id = self.channel(name)?.id;
         let limit = |limit: Option<u64>| limit.map(|limit| limit.min(i64::MAX as u64 >> 14) as i64);

@@ -53,7 +53,7 @@ impl Watch for PostgresWatch {
 
     fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error> {
         let select = "SELECT name, last_seq, last_place FROM hubbub.channel
-            WHERE name IS NOT NULL AND messages > 0 AND last_place > $1 AND (last_seq > 0 OR $1 = 0)";
+            WHERE name IS NOT NULL AND last_place >= $1 AND last_seq > 0";
         for row in self.connection()?.rows(select, &[&(after as i64)])? {
             each(row.get(0), End { seq: row.get::<_, i64>(1) as u64, place: row.get::<_, i64>(2) as u64 });
         }

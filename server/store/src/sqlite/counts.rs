@@ -13,6 +13,10 @@ const MAX_CHANNELS: usize = 1 << 17;
 pub struct Counts {
     pub id: i64,
     pub last_seq: u64,
+    /// The last number that all servers have assigned together, or 0.
+    pub durable_seq: u64,
+    /// Whether the channel is stored as durable.
+    pub is_durable: bool,
     pub published: u64,
     /// Messages in the database, and their bytes.
     pub messages: u64,
@@ -20,7 +24,7 @@ pub struct Counts {
     pub last_place: u64,
     active: u64,
     /// The numbers as they are in the database.
-    written: [u64; 5],
+    written: [u64; 6],
     /// Whether the numbers may have changed.
     is_used: bool,
 }
@@ -31,8 +35,8 @@ impl Counts {
         Counts { id, messages: 1, ..Counts::default() }
     }
 
-    fn numbers(&self) -> [u64; 5] {
-        [self.last_seq, self.published, self.messages, self.bytes, self.last_place]
+    fn numbers(&self) -> [u64; 6] {
+        [self.last_seq, self.published, self.messages, self.bytes, self.last_place, self.durable_seq]
     }
 }
 
@@ -45,7 +49,7 @@ pub struct Channels {
 }
 
 impl Channels {
-    /// Forgets everything: after a rollback, or to free the memory.
+    /// Forgets everything: after a rollback or the commit of another process, or to free the memory.
     pub fn clear(&mut self) {
         *self = Channels::default();
     }
@@ -114,8 +118,8 @@ impl Channels {
     /// Writes what has changed.
     pub fn write(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
-            "UPDATE channel SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6
-             WHERE id = ?1",
+            "UPDATE channel SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
+             durable_seq = ?7 WHERE id = ?1",
         )?;
         for index in self.used.drain(..) {
             let counts = &mut self.counts[index];
@@ -125,8 +129,17 @@ impl Channels {
                 continue;
             }
             counts.written = numbers;
-            let [last_seq, published, messages, bytes, last_place] = numbers.map(|number| number as i64);
-            update.execute(params![counts.id, last_seq, published, messages, bytes, last_place])?;
+            let [last_seq, published, messages, bytes, last_place, durable_seq] =
+                numbers.map(|number| number as i64);
+            update.execute(params![
+                counts.id,
+                last_seq,
+                published,
+                messages,
+                bytes,
+                last_place,
+                durable_seq
+            ])?;
             let active = counts.last_place >> ACTIVE_SHIFT;
             if counts.active != active {
                 counts.active = active;
@@ -140,7 +153,7 @@ impl Channels {
 
 fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
     let select =
-        "SELECT id, last_seq, published, messages, bytes, last_place, active FROM channel WHERE name = ?1";
+        "SELECT id, last_seq, published, messages, bytes, last_place, active, durable_seq, kept FROM channel WHERE name = ?1";
     let read = |row: &rusqlite::Row<'_>| {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
         let mut counts = Counts {
@@ -151,6 +164,8 @@ fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
             bytes: number(4)?,
             last_place: number(5)?,
             active: number(6)?,
+            durable_seq: number(7)?,
+            is_durable: row.get(8)?,
             ..Counts::default()
         };
         counts.written = counts.numbers();

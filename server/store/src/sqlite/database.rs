@@ -2,11 +2,12 @@
 
 use super::counts::Counts;
 use super::dialect::CACHED_STATEMENTS;
-use super::files::{Files, Lock};
+use super::files::Files;
+use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID, LATEST};
 use super::transaction::{delete_oldest, Memory};
 use super::{SqliteReader, SqliteTransaction};
-use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction};
+use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction, Watch};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
@@ -27,17 +28,18 @@ PRAGMA wal_autocheckpoint = 4000;
 PRAGMA cache_size = -16000;
 PRAGMA journal_size_limit = 67108864;
 ";
-/// How long to wait for somebody who writes with `sqlite3`. A guess.
+/// How long to wait for another writer. A guess: a transaction takes milliseconds, unless its process is suspended.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The open database. A file has only one in the whole machine.
+/// One process's write connection to the database. Any number of processes on a machine may open the same file.
 #[derive(Debug)]
 pub struct Sqlite {
-    connection: Connection,
-    memory: Memory,
-    server: u16,
+    pub(super) connection: Connection,
+    pub(super) memory: Memory,
+    origin: String,
     durability: Durability,
-    _lock: Option<Lock>,
+    /// `None` for a database in memory.
+    locks: Option<(WriteLock, Slot)>,
 }
 
 /// For so long, keys of messages are remembered: the publisher may repeat one for two minutes.
@@ -71,14 +73,35 @@ impl Sqlite {
         schema::upgrade(&connection, &schema::migrations())?;
         connection.pragma_update(None, "foreign_keys", true)?;
         connection.pragma_update(None, "max_page_count", (max_bytes / 4096) as i64)?;
-        let server = connection.query_row("SELECT number FROM server", [], |row| row.get(0))?;
-        Ok(Sqlite {
-            connection,
-            memory: Memory::new(files, 0),
-            server,
-            durability: Durability::Disk,
-            _lock: None,
-        })
+        Sqlite::with(connection, files, None)
+    }
+
+    /// Returns whether the file in a directory was written by a version whose servers had one file each.
+    pub fn is_legacy(folder: &Path) -> Result<bool, Error> {
+        let version = SqliteReader::open(folder)?.read(schema::version)?;
+        Ok(version < schema::FIRST_SHARED)
+    }
+
+    /// Keeps servers of any version from opening the file in a directory, until the result is dropped. Does not change it.
+    ///
+    /// # Errors
+    /// [`Kind::InUse`] if a server has it open.
+    pub fn lock_stopped(folder: &Path) -> Result<impl Sized, Error> {
+        let files = Files::new(folder);
+        let in_use =
+            || Error::new(Kind::InUse, format!("a running server uses {}", files.database.display()));
+        let guard = WriteLock::open(&files)?.acquire(Duration::ZERO).map_err(|_| in_use())?;
+        let slot = Slot::acquire(&files, &guard)?;
+        if !slot.is_alone(&files, &guard) {
+            return Err(in_use());
+        }
+        Ok(guard)
+    }
+
+    /// Returns whether no other process has the database open. Fails with [`Kind::Away`] if the write lock is not free.
+    pub fn is_alone(&mut self) -> Result<bool, Error> {
+        let Some((lock, slot)) = &mut self.locks else { return Ok(true) };
+        Ok(slot.is_alone(&self.memory.files, &lock.acquire(BUSY_TIMEOUT)?))
     }
 
     fn open_with(folder: &Path, may_create: bool) -> Result<Sqlite, Error> {
@@ -87,23 +110,46 @@ impl Sqlite {
         if !may_create && !files.database.metadata().is_ok_and(|file| file.len() > 0) {
             return Err(missing(&files));
         }
-        let lock = files.lock()?;
-        let connection = connect(&files, may_create)?;
-        // `active` only grows with `last_place`, so this reads few rows.
-        let select = "SELECT number, max(last_place, ifnull((SELECT max(last_place) FROM channel
-            WHERE active = (SELECT max(active) FROM channel)), 0)) FROM server";
-        let read = |row: &rusqlite::Row<'_>| Ok((row.get::<_, u16>(0)?, row.get::<_, i64>(1)? as u64));
-        let (server, last_place) =
-            connection.query_row(select, [], read).map_err(|error| files.explain(error))?;
-        let memory = Memory::new(files, last_place);
-        Ok(Sqlite { connection, memory, server, durability: Durability::Disk, _lock: Some(lock) })
+        let mut lock = WriteLock::open(&files)?;
+        let connection = connect(&files, may_create, lock.acquire(BUSY_TIMEOUT)?)?;
+
+        let guard = lock.acquire(BUSY_TIMEOUT)?;
+        let slot = Slot::acquire(&files, &guard)?;
+        if slot.is_alone(&files, &guard) {
+            // Rows of crashed servers. They only delay the start, so a full disk need not prevent it.
+            let _ = connection.execute("DELETE FROM peer WHERE true", []);
+        }
+        Sqlite::with(connection, files, Some((lock, slot)))
     }
 
-    fn write(&mut self, durability: Durability) -> Result<SqliteTransaction<'_>, Error> {
+    fn with(connection: Connection, files: Files, locks: Option<(WriteLock, Slot)>) -> Result<Sqlite, Error> {
+        let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
+        // `active` only grows with `last_place`, so this reads few rows.
+        let select = "SELECT number, origin, max((SELECT max(last_place) FROM server), ifnull((SELECT max(last_place)
+            FROM channel WHERE active = (SELECT max(active) FROM channel)), 0)) FROM server, hub WHERE slot = ?1";
+        let insert =
+            "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
+            WHERE number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";
+        loop {
+            let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64));
+            let found = connection
+                .query_row(select, [slot], read)
+                .optional()
+                .map_err(|error| files.explain(error))?;
+            if let Some((server, origin, last_place)) = found {
+                let memory = Memory::new(files, server, slot == 0, last_place);
+                return Ok(Sqlite { connection, memory, origin, durability: Durability::Disk, locks });
+            }
+            connection.execute(insert, [slot]).map_err(|error| files.explain(error))?;
+        }
+    }
+
+    pub(super) fn write(&mut self, durability: Durability) -> Result<SqliteTransaction<'_>, Error> {
+        let guard = self.locks.as_mut().map(|(lock, _)| lock.acquire(BUSY_TIMEOUT)).transpose()?;
         let files = self.memory.files.clone();
         let begun = self
             .prepare(durability)
-            .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.memory));
+            .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.memory, guard));
         begun.map_err(|error| files.explain(error))
     }
 
@@ -131,7 +177,7 @@ impl Sqlite {
 
 impl Database for Sqlite {
     fn server(&self) -> u16 {
-        self.server
+        self.memory.server
     }
 
     fn last_place(&self) -> u64 {
@@ -139,7 +185,15 @@ impl Database for Sqlite {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(SqliteReader::connect(self.memory.files.clone())?))
+        Ok(Box::new(SqliteReader::connect(self.memory.files.clone(), Some(self.memory.server))?))
+    }
+
+    fn origin(&self) -> &str {
+        &self.origin
+    }
+
+    fn watch(&self) -> Result<Box<dyn Watch>, Error> {
+        Ok(Box::new(SqliteReader::connect(self.memory.files.clone(), None)?))
     }
 
     fn begin<'a>(
@@ -163,6 +217,9 @@ impl Database for Sqlite {
     }
 
     fn finish(&mut self) -> Result<(), Error> {
+        if !self.is_alone()? {
+            return self.checkpoint();
+        }
         let finish = |_: &rusqlite::Row<'_>| Ok(());
         let finished = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], finish);
         finished.map_err(|error| self.memory.files.explain(error))
@@ -183,7 +240,7 @@ fn clean(transaction: &mut SqliteTransaction<'_>, now_ms: i64, most: usize) -> r
     let forgotten =
         connection.prepare_cached(delete)?.execute([now_ms.saturating_sub(ONCE_MS), most as i64])?;
     // Others do not have to know of deletions for ever.
-    let delete = "DELETE FROM channel WHERE deleted_ms < ?1 AND published = 0 AND NOT stays AND messages = 0";
+    let delete = "DELETE FROM channel WHERE deleted_ms < ?1 AND published = 0 AND last_place = 0 AND NOT stays AND messages = 0";
     connection.prepare_cached(delete)?.execute([now_ms.saturating_sub(DELETED_MS)])?;
     let mut budget = most - forgotten;
     if budget == 0 {
@@ -219,7 +276,7 @@ fn clean(transaction: &mut SqliteTransaction<'_>, now_ms: i64, most: usize) -> r
 }
 
 /// Opens the file, creates or upgrades its tables, and looks for damage.
-fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
+fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connection, Error> {
     if may_create {
         files.create()?;
     }
@@ -233,7 +290,10 @@ fn connect(files: &Files, may_create: bool) -> Result<Connection, Error> {
     connection.busy_timeout(BUSY_TIMEOUT)?;
     // A damaged file must stay unchanged for recovery.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    let is_new = check_owner(&connection, files)? == 0;
+    let version = check_owner(&connection, files)?;
+    // Other servers must not wait for an integrity check.
+    let _guard = (version < LATEST).then_some(guard);
+    let is_new = version == 0;
     if is_new && !may_create {
         return Err(missing(files));
     }
@@ -258,10 +318,15 @@ fn missing(files: &Files) -> Error {
 
 /// Fails with [`Kind::Damaged`] and a remedy if rows are missing that the server relies on, as after a salvage.
 pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
-    if !connection.query_row("SELECT EXISTS (SELECT * FROM server)", [], |row| row.get::<_, bool>(0))? {
-        let message =
-            "the table server is empty; repair it with INSERT INTO server VALUES (random() & 65535, 0)";
-        return Err(Error::new(Kind::Damaged, message));
+    if schema::version(connection)? >= schema::FIRST_SHARED {
+        for (table, row) in [("hub", "'hub-repaired', NULL"), ("cluster_secret", "hex(randomblob(32)), 0")] {
+            let select = format!("SELECT EXISTS (SELECT * FROM {table})");
+            if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
+                let message =
+                    format!("the table {table} is empty; repair it with INSERT INTO {table} VALUES ({row})");
+                return Err(Error::new(Kind::Damaged, message));
+            }
+        }
     }
 
     // A new channel would get the id that these messages refer to, and with it their contents.

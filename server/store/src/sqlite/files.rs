@@ -1,9 +1,9 @@
-//! The files of a database: their names, permissions and lock. Never opens an existing database file: if this process
+//! The files of a database: their names and permissions. Never opens an existing database file: if this process
 //! closed it, the locks of SQLite on it would be gone.
 
 use crate::{Error, Kind};
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -14,17 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Files {
     /// `hubbub.db`.
     pub database: PathBuf,
-}
-
-/// The exclusive lock of a database, released on drop.
-#[derive(Debug)]
-pub struct Lock(File);
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Closing is not enough: a child that another thread has forked shares the lock until its `exec`.
-        let _ = self.0.unlock();
-    }
 }
 
 impl Files {
@@ -38,23 +27,9 @@ impl Files {
         Files { database: format!("file:/hubbub-{}?vfs=memdb", NEXT.fetch_add(1, Ordering::Relaxed)).into() }
     }
 
-    fn beside(&self, suffix: &str) -> PathBuf {
+    /// Returns the path of a companion file.
+    pub fn beside(&self, suffix: &str) -> PathBuf {
         with_suffix(&self.database, suffix)
-    }
-
-    /// Claims the database for this process, until the lock is dropped.
-    pub fn lock(&self) -> Result<Lock, Error> {
-        let path = self.beside(".lock");
-        let cannot = |error| Error::io(format!("cannot lock {}", path.display()), error);
-        let file = private().open(&path).map_err(cannot)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Lock(file)),
-            Err(TryLockError::Error(error)) => Err(cannot(error)),
-            Err(TryLockError::WouldBlock) => {
-                let message = format!("another server uses this database: it has locked {}", path.display());
-                Err(Error::new(Kind::InUse, message))
-            }
-        }
     }
 
     /// Turns an error of SQLite into one for the caller. If the file is damaged, the next start is told to check it.
@@ -99,7 +74,7 @@ impl Files {
 }
 
 /// Options that open a file for writing, and create it with access for its owner only.
-fn private() -> OpenOptions {
+pub fn private() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     options
@@ -109,22 +84,4 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
     PathBuf::from(name)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn an_inherited_descriptor_does_not_keep_the_lock() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = Files::new(folder.path());
-        let lock = files.lock().unwrap();
-        let _inherited = lock.0.try_clone().unwrap();
-        assert_eq!(files.lock().unwrap_err().kind, Kind::InUse);
-
-        drop(lock);
-        files.lock().unwrap();
-    }
 }

@@ -1,13 +1,15 @@
-//! The database of one server, in an SQLite file, `hubbub.db`.
+//! The database that the servers of one machine share: an SQLite file, `hubbub.db`.
 
 mod check;
 mod counts;
 mod database;
 mod dialect;
 mod files;
+mod lock;
 mod reader;
 mod schema;
 mod transaction;
+mod watch;
 
 pub use check::{check, Report};
 pub use database::Sqlite;

@@ -20,19 +20,21 @@ use std::path::Path;
 pub struct SqliteReader {
     connection: Connection,
     files: Files,
+    /// The number of the server that reads, if it is one.
+    server: Option<u16>,
 }
 
 impl SqliteReader {
     /// Opens the database of a folder for reading, also while another process writes.
     pub fn open(folder: &Path) -> Result<SqliteReader, Error> {
-        let reader = SqliteReader::connect(Files::new(folder))?;
+        let reader = SqliteReader::connect(Files::new(folder), None)?;
         if check_owner(&reader.connection, &reader.files)? == 0 {
             return Err(Error::new(Kind::Other, format!("{} is empty", reader.files.database.display())));
         }
         Ok(reader)
     }
 
-    pub(crate) fn connect(files: Files) -> Result<SqliteReader, Error> {
+    pub(crate) fn connect(files: Files, server: Option<u16>) -> Result<SqliteReader, Error> {
         let flags =
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&files.database, flags).map_err(|error| {
@@ -42,7 +44,7 @@ impl SqliteReader {
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "mmap_size", 0)?;
         connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
-        Ok(SqliteReader { connection, files })
+        Ok(SqliteReader { connection, files, server })
     }
 
     /// Does something with one moment of the database.
@@ -53,6 +55,25 @@ impl SqliteReader {
             work(&transaction)
         };
         work().map_err(|error| self.files.explain(error))
+    }
+
+    /// Adds a row of [`COLUMNS`] to a page, unless it is beyond the limits. Returns whether it was added.
+    fn push(&self, page: &mut Page, row: &Row<'_>, channel: u32, limits: (usize, usize)) -> Done<bool> {
+        let (origin, server): (i64, u16) = (row.get(2)?, row.get(9)?);
+        let found = Found {
+            place: row.get::<_, i64>(0)? as u64,
+            seq: row.get::<_, i64>(1)? as u64,
+            at_ms: row.get(3)?,
+            // Several servers have messages with the common origin.
+            origin: origin << 16 | i64::from(server),
+            is_json: row.get(4)?,
+            texts: [text(row, 5)?, text(row, 6)?, text(row, 7)?, text(row, 8)?],
+        };
+        page.push(&found, channel, limits, || {
+            let mut select = self.connection.prepare_cached("SELECT name FROM origin WHERE id = ?1")?;
+            let name: String = select.query_row([origin], |row| row.get(0))?;
+            Ok((name.into(), Some(server).filter(|_| self.server != Some(server))))
+        })
     }
 
     pub(crate) fn rows(&self, select: &str, mut each: impl FnMut(&Row<'_>) -> Done<()>) -> Result<(), Error> {
@@ -92,12 +113,12 @@ impl Reader for SqliteReader {
             let Some(id) = id.optional()? else { return Ok(page) };
             let name = page.add_channel(channel);
             let select = format!(
-                "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place > ?2 AND place < ?3 ORDER BY place DESC"
+                "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place > ?2 AND place < ?3 ORDER BY place DESC, server DESC"
             );
             let mut select = connection.prepare_cached(&select)?;
             let mut rows = select.query([id, signed(range.after), signed(range.before)])?;
             while let Some(row) = rows.next()? {
-                if !push(&mut page, connection, row, name, (most, bytes))? {
+                if !self.push(&mut page, row, name, (most, bytes))? {
                     break;
                 }
             }
@@ -148,8 +169,9 @@ impl Reader for SqliteReader {
                 let place: Option<i64> = first.query_row([id, signed(after)], |row| row.get(0))?;
                 next.extend(place.map(|place| Reverse((place, id, page.add_channel(name)))));
             }
-            let select =
-                format!("SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place >= ?2 ORDER BY place");
+            let select = format!(
+                "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place >= ?2 ORDER BY place, server"
+            );
             let mut select = connection.prepare_cached(&select)?;
             while let Some(Reverse((place, id, name))) = next.pop() {
                 let until = next.peek().map_or(i64::MAX, |Reverse((place, ..))| *place);
@@ -160,7 +182,8 @@ impl Reader for SqliteReader {
                         next.push(Reverse((place, id, name)));
                         break;
                     }
-                    if !push(&mut page, connection, row, name, (most, bytes))? {
+                    if !self.push(&mut page, row, name, (most, bytes))? {
+                        page.end_between_places();
                         return Ok(page);
                     }
                 }
@@ -169,9 +192,30 @@ impl Reader for SqliteReader {
         })
     }
 
+    fn follow(&self, channel: &str, after: u64, most: usize, bytes: usize) -> Result<Page, Error> {
+        self.read(|connection| {
+            let mut page = Page::default();
+            let name = page.add_channel(channel);
+            let select = format!(
+                "SELECT {COLUMNS} FROM message WHERE channel = (SELECT id FROM channel WHERE name = ?1) AND place > ?2
+                AND origin IN (SELECT id FROM origin JOIN hub ON hub.origin = name) ORDER BY place"
+            );
+            let mut select = connection.prepare_cached(&select)?;
+            let mut rows = select.query((channel, signed(after)))?;
+            while let Some(row) = rows.next()? {
+                if !self.push(&mut page, row, name, (most, bytes))? {
+                    break;
+                }
+            }
+            Ok(page)
+        })
+    }
+
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
         let select = "SELECT name, created_ms, last_seq, published, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, deleted_ms FROM channel WHERE name IS NOT NULL";
+            keep_bytes, deleted_ms, messages > 0 FROM channel WHERE name IS NOT NULL";
+        let other_slot = "SELECT 1 FROM server WHERE number = ?1 AND slot > 0";
+        let has_counts = !self.read(|connection| connection.prepare(other_slot)?.exists([self.server]))?;
         self.rows(select, |row| {
             let number =
                 |column| row.get::<_, Option<i64>>(column).map(|number| number.map(|number| number as u64));
@@ -188,21 +232,24 @@ impl Reader for SqliteReader {
                 name: text(row, 0)?.unwrap_or_default(),
                 created_ms: row.get(1)?,
                 last_seq: number(2)?.unwrap_or_default(),
-                published: number(3)?.unwrap_or_default(),
+                published: number(3)?.filter(|_| has_counts).unwrap_or_default(),
                 stays: row.get(4)?,
                 topic,
                 keep: row.get::<_, bool>(8)?.then_some(keep),
                 deleted_ms: row.get(11)?,
+                has_messages: row.get(12)?,
             });
             Ok(())
         })
     }
 
     fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
-        let select =
+        let select = format!(
             "SELECT id, due_ms, channel, sender, is_json, payload, headers, reply, created_ms, principal FROM legacy_schedule
-            ORDER BY due_ms, id";
-        self.rows(select, |row| {
+            WHERE server = {} ORDER BY due_ms, id",
+            self.server.unwrap_or_default()
+        );
+        self.rows(&select, |row| {
             let payload = text(row, 5)?.unwrap_or_default();
             each(Schedule {
                 id: row.get::<_, i64>(0)? as u64,
@@ -250,7 +297,7 @@ impl Reader for SqliteReader {
     fn queues(&self, each: &mut dyn FnMut(Queue<'_>, usize)) -> Result<(), Error> {
         let select = "SELECT group_name, pattern, start_ms, used_ms, seen,
             (SELECT count(*) FROM legacy_job WHERE legacy_job.queue = legacy_queue.id) FROM legacy_queue";
-        self.rows(select, |row| {
+        self.rows(&format!("{select} WHERE server = {}", self.server.unwrap_or_default()), |row| {
             let queue = Queue {
                 group: row.get_ref(0)?.as_str()?,
                 pattern: row.get_ref(1)?.as_str()?,
@@ -272,10 +319,11 @@ impl Reader for SqliteReader {
         bytes: usize,
     ) -> Result<(Vec<Job>, bool), Error> {
         let select = "SELECT place, attempt, message FROM legacy_job
-            WHERE queue = (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2) AND place > ?3 ORDER BY place";
+            WHERE queue = (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2 AND server = ?4)
+            AND place > ?3 ORDER BY place";
         self.read(|connection| {
             let mut select = connection.prepare_cached(select)?;
-            let mut rows = select.query(params![group, pattern, after as i64])?;
+            let mut rows = select.query(params![group, pattern, after as i64, self.server])?;
             let (mut jobs, mut total) = (Vec::new(), 0);
             while let Some(row) = rows.next()? {
                 if jobs.len() >= most || total >= bytes {
@@ -291,31 +339,8 @@ impl Reader for SqliteReader {
     }
 }
 
-/// The columns that [`push`] expects, of the table `message`.
-const COLUMNS: &str = "place, seq, origin, at_ms, is_json, sender, headers, reply, payload";
-
-/// Adds a row of [`COLUMNS`] to a page, unless it is beyond the limits. Returns whether it was added.
-fn push(
-    page: &mut Page,
-    connection: &Connection,
-    row: &Row<'_>,
-    channel: u32,
-    limits: (usize, usize),
-) -> Done<bool> {
-    let found = Found {
-        place: row.get::<_, i64>(0)? as u64,
-        seq: row.get::<_, i64>(1)? as u64,
-        at_ms: row.get(3)?,
-        origin: row.get(2)?,
-        is_json: row.get(4)?,
-        texts: [text(row, 5)?, text(row, 6)?, text(row, 7)?, text(row, 8)?],
-    };
-    page.push(&found, channel, limits, || {
-        let select = "SELECT name, server FROM origin WHERE id = ?1";
-        let read = |row: &Row<'_>| Ok((row.get::<_, String>(0)?.into(), row.get(1)?));
-        connection.prepare_cached(select)?.query_row([found.origin], read)
-    })
-}
+/// The columns that [`SqliteReader::push`] expects, of the table `message`.
+const COLUMNS: &str = "place, seq, origin, at_ms, is_json, sender, headers, reply, payload, server";
 
 fn text<'a>(row: &'a Row<'_>, column: usize) -> Done<Option<&'a str>> {
     Ok(row.get_ref(column)?.as_str_or_null()?)

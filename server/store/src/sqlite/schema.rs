@@ -16,6 +16,9 @@ const OWN: &[&str] = &[
     include_str!("../../migrations/sqlite/v5.sql"),
 ];
 
+/// The first version that several servers can share.
+pub const FIRST_SHARED: usize = 5;
+
 /// The version of a file with all migrations.
 pub const LATEST: usize = OWN.len() + SHARED.len();
 

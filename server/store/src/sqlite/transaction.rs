@@ -3,8 +3,12 @@
 use super::counts::{Channels, Counts};
 use super::dialect;
 use super::files::Files;
-use crate::{Channel, Error, Kind, Payload, Queue, Record, Row, Schedule, Sql, Taken, ToParam, Transaction};
+use super::lock::WriteGuard;
+use crate::{
+    Channel, Error, Keep, Kind, Payload, Queue, Record, Row, Schedule, Sql, Taken, ToParam, Transaction,
+};
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
+use std::collections::HashSet;
 use std::ops::Range;
 
 /// Messages that are deleted at a time when a channel has too many. The rest goes when it is trimmed again.
@@ -15,8 +19,16 @@ const MAX_TRIMMED: usize = 10_000;
 pub(crate) struct Memory {
     pub files: Files,
     pub channels: Channels,
-    /// The origin that was used last. There is one in each run of the server.
-    origin: Option<(Box<str>, Option<u16>, i64)>,
+    /// The number of this process in message ids.
+    pub server: u16,
+    /// Whether this process stores its message counts. Lists add up those of the running servers, so only one does.
+    stores_counts: bool,
+    /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
+    data_version: i64,
+    /// The channels that this process has stored as durable.
+    durable: HashSet<i64>,
+    /// The origin that was used last.
+    origin: Option<(Box<str>, i64)>,
     pub last_place: u64,
     /// Where `clean` continues: after this channel.
     pub cleaned: i64,
@@ -25,30 +37,32 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub fn new(files: Files, last_place: u64) -> Memory {
-        let channels = Channels::default();
-        Memory { files, channels, origin: None, last_place, cleaned: 0, has_failed: false }
+    pub fn new(files: Files, server: u16, stores_counts: bool, last_place: u64) -> Memory {
+        Memory {
+            files,
+            channels: Channels::default(),
+            server,
+            stores_counts,
+            data_version: 0,
+            durable: HashSet::new(),
+            origin: None,
+            last_place,
+            cleaned: 0,
+            has_failed: false,
+        }
     }
 
-    /// The number of an origin in the database. `server` is that of [`Record::server`].
-    fn origin(&mut self, connection: &Connection, name: &str, server: Option<u16>) -> Done<i64> {
-        if let Some((last, of, id)) = &self.origin {
-            if **last == *name && *of == server {
-                return Ok(*id);
-            }
+    /// Returns the id of an origin, and adds the origin if it is new.
+    fn origin(&mut self, connection: &Connection, name: &str) -> Done<i64> {
+        if let Some((_, id)) = self.origin.as_ref().filter(|(last, _)| **last == *name) {
+            return Ok(*id);
         }
-        let select = "SELECT id FROM origin WHERE name = ?1 AND server IS ?2";
-        let found =
-            connection.prepare_cached(select)?.query_row((name, server), |row| row.get(0)).optional()?;
-        let id = match found {
+        let select = "SELECT id FROM origin WHERE name = ?1";
+        let id = match connection.prepare_cached(select)?.query_row([name], |row| row.get(0)).optional()? {
             Some(id) => id,
-            None => {
-                let insert = "INSERT INTO origin (name, server) VALUES (?1, ?2)";
-                connection.prepare_cached(insert)?.execute(params![name, server])?;
-                connection.last_insert_rowid()
-            }
+            None => connection.prepare_cached("INSERT INTO origin (name) VALUES (?1)")?.insert([name])?,
         };
-        self.origin = Some((name.into(), server, id));
+        self.origin = Some((name.into(), id));
         Ok(id)
     }
 }
@@ -60,6 +74,8 @@ pub struct SqliteTransaction<'a> {
     insert: CachedStatement<'a>,
     last_place: u64,
     state: State,
+    /// Released after the rollback in [`Drop::drop`].
+    _guard: Option<WriteGuard>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -71,15 +87,27 @@ enum State {
 }
 
 impl<'a> SqliteTransaction<'a> {
-    pub(crate) fn begin(connection: &'a Connection, memory: &'a mut Memory) -> Done<SqliteTransaction<'a>> {
+    pub(super) fn begin(
+        connection: &'a Connection,
+        memory: &'a mut Memory,
+        guard: Option<WriteGuard>,
+    ) -> Done<SqliteTransaction<'a>> {
         memory.channels.limit();
         let insert = connection.prepare_cached(
-            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers, reply, is_json, payload)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers, reply, is_json, payload, server)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_place = memory.last_place;
-        Ok(SqliteTransaction { connection, memory, insert, last_place, state: State::Open })
+        let transaction =
+            SqliteTransaction { connection, memory, insert, last_place, state: State::Open, _guard: guard };
+
+        let data_version =
+            connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))?;
+        if std::mem::replace(&mut transaction.memory.data_version, data_version) != data_version {
+            transaction.memory.channels.clear();
+        }
+        Ok(transaction)
     }
 
     /// Does a part of the transaction, unless one has failed.
@@ -103,9 +131,10 @@ impl<'a> SqliteTransaction<'a> {
         number: impl FnOnce(&mut Counts) -> u64,
     ) -> Result<u64, Error> {
         self.part(|this| {
-            let origin = this.memory.origin(this.connection, record.origin, record.server)?;
+            let origin = this.memory.origin(this.connection, record.origin)?;
+            let server = record.server.unwrap_or(this.memory.server);
             let counts = this.memory.channels.get(this.connection, channel, record.at_ms)?;
-            if let Some(seq) = find(this.connection, counts, record.place)? {
+            if let Some(seq) = find(this.connection, counts, record.place, server)? {
                 return Ok(seq);
             }
             let seq = number(counts);
@@ -120,7 +149,8 @@ impl<'a> SqliteTransaction<'a> {
                 record.headers,
                 record.reply,
                 is_json,
-                payload
+                payload,
+                server
             ])?;
             counts.last_seq = counts.last_seq.max(seq);
             counts.last_place = counts.last_place.max(record.place);
@@ -132,11 +162,12 @@ impl<'a> SqliteTransaction<'a> {
     }
 
     /// Takes the name from a channel, so that nobody finds its messages. They may be many: `clean` deletes them.
-    /// Returns the last number.
-    fn abandon(&mut self, name: &str) -> Done<u64> {
-        let Some(counts) = self.memory.channels.find(self.connection, name)? else { return Ok(0) };
-        let Counts { id, last_seq, messages, last_place, .. } = *counts;
+    /// Returns the last sequence number, and the last common one.
+    fn abandon(&mut self, name: &str) -> Done<(u64, u64)> {
+        let Some(counts) = self.memory.channels.find(self.connection, name)? else { return Ok((0, 0)) };
+        let Counts { id, last_seq, durable_seq, messages, last_place, .. } = *counts;
         self.memory.channels.remove(name);
+        self.memory.durable.remove(&id);
         let statement = match messages {
             0 => "DELETE FROM channel WHERE id = ?1",
             _ => "UPDATE channel SET name = NULL, kept = 0, active = 0 WHERE id = ?1",
@@ -144,7 +175,7 @@ impl<'a> SqliteTransaction<'a> {
         self.connection.prepare_cached(statement)?.execute([id])?;
         let update = "UPDATE server SET last_place = max(last_place, ?1)";
         self.connection.prepare_cached(update)?.execute([last_place as i64])?;
-        Ok(last_seq)
+        Ok((last_seq, durable_seq))
     }
 
     /// Changes something, so that the commit writes to the disk.
@@ -168,9 +199,23 @@ impl Sql for SqliteTransaction<'_> {
 
 impl Transaction for SqliteTransaction<'_> {
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
+        let stores_counts = self.memory.stores_counts;
         self.add(channel, record, |counts| {
-            counts.published += 1;
-            counts.last_seq.max(floor) + 1
+            counts.published += u64::from(stores_counts);
+            // A channel that becomes durable continues its numbers.
+            let last = if counts.durable_seq == 0 { counts.last_seq } else { counts.durable_seq };
+            counts.durable_seq = last.max(floor) + 1;
+            counts.durable_seq
+        })
+    }
+
+    fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
+        self.part(|this| {
+            let counts = this.memory.channels.find(this.connection, channel)?;
+            if let Some(counts) = counts.filter(|counts| counts.durable_seq == 0) {
+                counts.durable_seq = seq;
+            }
+            Ok(())
         })
     }
 
@@ -204,8 +249,9 @@ impl Transaction for SqliteTransaction<'_> {
                     return Ok(Some(true));
                 }
                 let select = "SELECT seq = ?3 AND name = ?4 FROM message JOIN origin ON origin.id = origin
-                    WHERE channel = ?1 AND place = ?2";
-                let is_same = params![key[0], key[1], record.seq as i64, record.origin];
+                    WHERE channel = ?1 AND place = ?2 AND server = ?5";
+                let server = record.server.unwrap_or(this.memory.server);
+                let is_same = params![key[0], key[1], record.seq as i64, record.origin, server];
                 this.connection.prepare_cached(select)?.query_row(is_same, |row| row.get(0)).optional()
             })?;
             match found {
@@ -224,7 +270,10 @@ impl Transaction for SqliteTransaction<'_> {
     fn trim(&mut self, channel: &str, messages: u64, bytes: u64) -> Result<(), Error> {
         self.part(|this| {
             let Some(counts) = this.memory.channels.find(this.connection, channel)? else { return Ok(()) };
-            if counts.messages <= messages + messages / 4 && counts.bytes <= bytes + bytes / 4 {
+            // This server may not know yet that another one has made the channel durable.
+            if counts.is_durable
+                || counts.messages <= messages + messages / 4 && counts.bytes <= bytes + bytes / 4
+            {
                 return Ok(());
             }
             let is_over = |counts: &Counts, _| counts.messages > messages || counts.bytes > bytes;
@@ -236,49 +285,60 @@ impl Transaction for SqliteTransaction<'_> {
         self.part(|this| {
             let counts = this.memory.channels.get(this.connection, channel, now_ms)?;
             counts.last_seq = counts.last_seq.max(last_seq);
-            counts.published = counts.published.max(published);
+            if this.memory.stores_counts {
+                counts.published = counts.published.max(published);
+            }
             Ok(())
         })
     }
 
     fn set_channel(&mut self, channel: &Channel<'_>) -> Result<(), Error> {
-        let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms } = *channel;
+        let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms, .. } = *channel;
         self.count(name, last_seq, published, created_ms)?;
         self.part(|this| {
-            let id = this.memory.channels.get(this.connection, name, created_ms)?.id;
+            let counts = this.memory.channels.get(this.connection, name, created_ms)?;
             let limit = |limit: Option<u64>| limit.map(|limit| limit.min(i64::MAX as u64) as i64);
-            let mut update = this.connection.prepare_cached(
-                "UPDATE channel SET created_ms = ?2, stays = ?3, topic = ?4, topic_by = ?5, topic_at_ms = ?6,
-                 kept = ?7, keep_ms = ?8, keep_bytes = ?9, deleted_ms = ?10 WHERE id = ?1",
-            )?;
-            update.execute(params![
-                id,
-                created_ms,
-                stays,
-                topic.map(|topic| topic.text),
-                topic.map(|topic| topic.by),
-                topic.map(|topic| topic.at_ms),
-                keep.is_some(),
-                limit(keep.and_then(|keep| keep.ms)),
-                limit(keep.and_then(|keep| keep.bytes)),
-                deleted_ms
-            ])?;
+            let update =
+                "UPDATE channel SET created_ms = min(created_ms, ?2), stays = ?3, topic = ?4, topic_by = ?5,
+                topic_at_ms = ?6, deleted_ms = ?7
+                WHERE id = ?1 AND ifnull(topic_at_ms, 0) <= ifnull(?6, 0) AND ifnull(?6 >= cleared_ms, true)";
+            let (text, by, at_ms) =
+                (topic.map(|it| it.text), topic.map(|it| it.by), topic.map(|it| it.at_ms));
+            let values = params![counts.id, created_ms, stays, text, by, at_ms, deleted_ms];
+            let is_latest = this.connection.prepare_cached(update)?.execute(values)? > 0;
+
+            // Only a server that knew of the retention removes it.
+            this.memory.durable.extend(keep.map(|_| counts.id));
+            if is_latest && this.memory.durable.contains(&counts.id) {
+                counts.is_durable = keep.is_some();
+                let update = "UPDATE channel SET kept = ?2, keep_ms = ?3, keep_bytes = ?4 WHERE id = ?1";
+                let Keep { ms, bytes } = keep.unwrap_or_default();
+                let values = params![counts.id, counts.is_durable, limit(ms), limit(bytes)];
+                this.connection.prepare_cached(update)?.execute(values)?;
+            }
             Ok(())
         })
     }
 
     fn delete_channel(&mut self, name: &str, at_ms: i64) -> Result<(), Error> {
+        let is_done = "SELECT 1 FROM channel WHERE name = $1 AND cleared_ms >= $2";
+        if self.query_opt(is_done, &[&name, &at_ms])?.is_some() {
+            return Ok(());
+        }
         crate::repository::delete_channel_dependents(self, name)?;
-        self.part(|this| {
-            let last_seq = this.abandon(name)?;
-            let insert =
-                "INSERT INTO channel (name, created_ms, deleted_ms, last_seq) VALUES (?1, ?2, ?2, ?3)";
-            this.connection.prepare_cached(insert)?.execute(params![name, at_ms, last_seq as i64])?;
-            Ok(())
-        })
+        let (last_seq, durable_seq) = self.part(|this| this.abandon(name))?;
+        let insert = "INSERT INTO channel (name, created_ms, deleted_ms, cleared_ms, last_seq, durable_seq)
+            VALUES ($1, $2, $2, $2, $3, $4)";
+        self.execute(insert, &[&name, &at_ms, &last_seq, &durable_seq]).map(drop)
     }
 
     fn forget_channel(&mut self, name: &str) -> Result<(), Error> {
+        let is_used = "SELECT 1 FROM channel WHERE name = $1
+            AND (stays OR kept OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
+        let server = self.memory.server;
+        if self.query_opt(is_used, &[&name, &server])?.is_some() {
+            return Ok(());
+        }
         self.part(|this| this.abandon(name).map(drop))
     }
 
@@ -302,7 +362,7 @@ impl Transaction for SqliteTransaction<'_> {
             let Some(counts) = this.memory.channels.find(this.connection, channel)? else {
                 return Ok(Vec::new());
             };
-            let select = "SELECT number, count, seq, place FROM once
+            let select = "SELECT number, count, seq, place, server FROM once
                           WHERE channel = ?1 AND stem = ?2 AND number < ?3 ORDER BY number DESC";
             let mut select = this.connection.prepare_cached(select)?;
             let mut rows = select.query(params![counts.id, stem, numbers.end as i64])?;
@@ -314,7 +374,7 @@ impl Transaction for SqliteTransaction<'_> {
                     count: count? as u64,
                     seq: seq? as u64,
                     place: place? as u64,
-                    server: None,
+                    server: Some(row.get(4)?),
                 };
                 if taken.number + taken.count <= numbers.start {
                     break;
@@ -329,8 +389,9 @@ impl Transaction for SqliteTransaction<'_> {
         let Taken { number, count, seq, place, .. } = *taken;
         self.part(|this| {
             let id = this.memory.channels.get(this.connection, channel, now_ms)?.id;
-            let insert = "INSERT OR REPLACE INTO once (channel, stem, number, count, seq, place, at_ms)
-                          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
+            let insert =
+                "INSERT OR REPLACE INTO once (channel, stem, number, count, seq, place, at_ms, server)
+                          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)";
             let mut insert = this.connection.prepare_cached(insert)?;
             insert.execute(params![
                 id,
@@ -339,7 +400,8 @@ impl Transaction for SqliteTransaction<'_> {
                 count as i64,
                 seq as i64,
                 place as i64,
-                now_ms
+                now_ms,
+                taken.server.unwrap_or(this.memory.server)
             ])?;
             Ok(())
         })
@@ -352,20 +414,22 @@ impl Transaction for SqliteTransaction<'_> {
         self.part(|this| {
             let mut insert = this.connection.prepare_cached(
                 "INSERT OR REPLACE INTO legacy_schedule
-                 (id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+                 (id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal, server)
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
             )?;
             let id = id as i64;
             insert.execute(params![
-                id, due_ms, created_ms, channel, from, headers, reply, is_json, payload, principal
+                id, due_ms, created_ms, channel, from, headers, reply, is_json, payload, principal, this.memory.server
             ])?;
             Ok(())
         })
     }
 
     fn remove_schedule(&mut self, id: u64) -> Result<bool, Error> {
-        let delete = "DELETE FROM legacy_schedule WHERE id = ?1";
-        self.part(|this| Ok(this.connection.prepare_cached(delete)?.execute([id as i64])? > 0))
+        let delete = "DELETE FROM legacy_schedule WHERE id = ?1 AND server = ?2";
+        self.part(|this| {
+            Ok(this.connection.prepare_cached(delete)?.execute((id as i64, this.memory.server))? > 0)
+        })
     }
 
     fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error> {
@@ -396,10 +460,10 @@ impl Transaction for SqliteTransaction<'_> {
     fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error> {
         let Queue { group, pattern, start_ms, used_ms, seen } = *queue;
         self.part(|this| {
-            let insert = "INSERT INTO legacy_queue (group_name, pattern, start_ms, used_ms, seen) VALUES (?1, ?2, ?3, ?4, ?5)
-                ON CONFLICT (group_name, pattern) DO UPDATE SET start_ms = ?3, used_ms = ?4, seen = ?5 RETURNING id";
+            let insert = "INSERT INTO legacy_queue (group_name, pattern, start_ms, used_ms, seen, server) VALUES (?1, ?2, ?3, ?4, ?5, ?6)
+                ON CONFLICT (server, group_name, pattern) DO UPDATE SET start_ms = ?3, used_ms = ?4, seen = ?5 RETURNING id";
             let mut insert = this.connection.prepare_cached(insert)?;
-            insert.query_row(params![group, pattern, start_ms, used_ms, seen as i64], |row| row.get(0))
+            insert.query_row(params![group, pattern, start_ms, used_ms, seen as i64, this.memory.server], |row| row.get(0))
         })
     }
 
@@ -427,10 +491,10 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error> {
         self.part(|this| {
-            let jobs = "DELETE FROM legacy_job WHERE queue IN (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2)";
-            this.connection.prepare_cached(jobs)?.execute([group, pattern])?;
-            let queue = "DELETE FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2";
-            this.connection.prepare_cached(queue)?.execute([group, pattern])?;
+            let jobs = "DELETE FROM legacy_job WHERE queue IN (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2 AND server = ?3)";
+            this.connection.prepare_cached(jobs)?.execute((group, pattern, this.memory.server))?;
+            let queue = "DELETE FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2 AND server = ?3";
+            this.connection.prepare_cached(queue)?.execute((group, pattern, this.memory.server))?;
             Ok(())
         })
     }
@@ -458,13 +522,14 @@ fn columns(payload: Payload<'_>) -> (bool, &str) {
 }
 
 /// The number of the message with this place, if it is there. Costs nothing for a new message.
-fn find(connection: &Connection, counts: &Counts, place: u64) -> Done<Option<u64>> {
+fn find(connection: &Connection, counts: &Counts, place: u64, server: u16) -> Done<Option<u64>> {
     if place > counts.last_place {
         return Ok(None);
     }
-    let select = "SELECT seq FROM message WHERE channel = ?1 AND place = ?2";
-    let seq =
-        connection.prepare_cached(select)?.query_row([counts.id, place as i64], |row| row.get::<_, i64>(0));
+    let select = "SELECT seq FROM message WHERE channel = ?1 AND place = ?2 AND server = ?3";
+    let seq = connection
+        .prepare_cached(select)?
+        .query_row((counts.id, place as i64, server), |row| row.get::<_, i64>(0));
     Ok(seq.optional()?.map(|seq| seq as u64))
 }
 
@@ -488,7 +553,8 @@ pub(crate) fn delete_oldest(
         return Ok(true);
     }
     let (mut is_done, mut last) = (false, None);
-    let select = format!("SELECT place, {BYTES} FROM message WHERE channel = ?1 ORDER BY place");
+    let select =
+        format!("SELECT place, {BYTES}, server FROM message WHERE channel = ?1 ORDER BY place, server");
     let mut select = connection.prepare_cached(&select)?;
     let mut rows = select.query([counts.id])?;
     while *budget > 0 {
@@ -507,12 +573,12 @@ pub(crate) fn delete_oldest(
         counts.messages = counts.messages.saturating_sub(1);
         counts.bytes = counts.bytes.saturating_sub(bytes);
         *budget = budget.saturating_sub(1 + bytes as usize / LARGE);
-        last = Some(place);
+        last = Some((place, row.get::<_, i64>(2)?));
     }
     drop(rows);
-    if let Some(last) = last {
-        let delete = "DELETE FROM message WHERE channel = ?1 AND place <= ?2";
-        connection.prepare_cached(delete)?.execute([counts.id, last])?;
+    if let Some((place, server)) = last {
+        let delete = "DELETE FROM message WHERE channel = ?1 AND (place, server) <= (?2, ?3)";
+        connection.prepare_cached(delete)?.execute([counts.id, place, server])?;
     }
     Ok(is_done)
 }

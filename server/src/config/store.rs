@@ -1,0 +1,109 @@
+//! The options that select the database, and the combinations with cluster options that cannot work.
+
+use super::{beyond, values, Choice, ClusterConfig, Stage};
+use hubbub_store::Address;
+use std::fmt;
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+/// Where durable state is stored.
+#[derive(Debug, Clone)]
+pub enum StoreConfig {
+    /// An SQLite file, shared by the servers of one machine.
+    Sqlite,
+    /// A PostgreSQL database, shared by the servers of any number of machines.
+    Postgres(Box<Address>),
+    /// An SQLite database in memory, for a server that links with no other.
+    Memory,
+    /// No shared database: the servers link for live traffic only.
+    MemoryCluster,
+}
+
+impl StoreConfig {
+    /// Returns the address, if this is PostgreSQL.
+    pub fn postgres(&self) -> Option<&Address> {
+        match self {
+            StoreConfig::Postgres(address) => Some(address),
+            _ => None,
+        }
+    }
+}
+
+impl FromStr for StoreConfig {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<StoreConfig, String> {
+        match text.trim() {
+            "hubbub.db" => Ok(StoreConfig::Sqlite),
+            "memory" => Ok(StoreConfig::Memory),
+            url => url.parse().map(Box::new).map(StoreConfig::Postgres),
+        }
+    }
+}
+
+impl fmt::Display for StoreConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StoreConfig::Sqlite => f.write_str("hubbub.db"),
+            StoreConfig::Postgres(address) => address.fmt(f),
+            StoreConfig::Memory | StoreConfig::MemoryCluster => f.write_str("memory"),
+        }
+    }
+}
+
+impl Stage {
+    pub(super) fn store(&mut self, cluster: &ClusterConfig, peer_listen: &Choice<SocketAddr>) -> StoreConfig {
+        let mut default = StoreConfig::Sqlite;
+        if !self.take("database", true, values::yes_no, bool::to_string) {
+            self.raw.warnings.push("--database=false is deprecated: use --store memory".to_owned());
+            default = StoreConfig::Memory;
+        }
+        let store = self.take("store", default, str::parse, StoreConfig::to_string);
+
+        // The options that involve other machines, with the reason.
+        let mut remote = Vec::new();
+        if !peer_listen.is_default && beyond(peer_listen.value) {
+            remote.push(("peer-listen", format!("{} can be reached from other machines", peer_listen.value)));
+        }
+        if let Some(addr) = cluster.join.iter().find(|addr| addr.is_beyond()) {
+            remote.push(("join", format!("{addr} is on another machine")));
+        }
+        if cluster.lan {
+            remote.push(("lan", "it looks for servers on other machines".to_owned()));
+        }
+
+        let has_secret = !cluster.secrets.is_empty();
+        let problem = match store {
+            StoreConfig::Sqlite => Some(
+                "and servers on several machines cannot share an SQLite file: use --store postgres://… (`hubbubd migrate \
+                 --to` moves the data), or --store memory with --cluster-secret-file for live traffic only",
+            ),
+            StoreConfig::Memory if !has_secret => Some(
+                "and without a secret anyone who reaches the peer port can join the cluster: give all its servers the \
+                 same --cluster-secret-file",
+            ),
+            _ => None,
+        };
+        for (option, why) in &remote {
+            if let Some(problem) = problem {
+                self.refuse(option, format!("{why}, {problem}"));
+            }
+        }
+
+        if !matches!(store, StoreConfig::Memory) {
+            if has_secret {
+                let warning = "the cluster secret is ignored: servers with a database use the secret in it";
+                self.raw.warnings.push(warning.to_owned());
+            }
+            return store;
+        }
+        if !has_secret && remote.is_empty() && cluster.join.is_empty() {
+            return store;
+        }
+        if self.is_given("keep") {
+            let why = "a cluster with --store memory has no durable channels: use --store postgres://…";
+            self.refuse("keep", why.to_owned());
+        }
+        StoreConfig::MemoryCluster
+    }
+}

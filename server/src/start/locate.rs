@@ -1,0 +1,66 @@
+//! Decides which SQLite file a server uses, so that the servers of a local cluster share one.
+
+use crate::config::Config;
+use crate::data_dir::{has_own_database, Location, Marker, SQLITE_FILE};
+use crate::upgrade;
+use anyhow::{bail, Context};
+use hubbub_shared::run::RunFile;
+use std::path::{Path, PathBuf};
+
+/// The directory of an SQLite file.
+pub struct Home {
+    /// Its canonical path.
+    pub directory: PathBuf,
+    /// Whether another server has created the file, so that it must exist.
+    pub must_exist: bool,
+}
+
+/// Locates the file, and records in an explicit data directory that it belongs to it. Call it under the lock of the run
+/// directory, with the running servers of the same cluster.
+///
+/// # Errors
+/// Fails if the server would split the cluster, or leave data of an earlier version behind.
+pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow::Result<Home> {
+    let marker = Marker::new(data_dir);
+    let in_use = cluster.iter().find_map(|run| {
+        let file = Path::new(run.serving.database.as_deref()?);
+        Some((&run.serving.name, file.parent().filter(|_| file.is_absolute())?))
+    });
+
+    let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
+        (Some(directory), ..) => {
+            crate::files::create_private_dir(directory)?;
+            upgrade::adopt_default_directories(directory, data_dir)?;
+            (directory.clone(), false)
+        }
+        (None, Some(Location::Shared(directory)), _) => (directory, true),
+        (None, None, Some((server, directory))) if !has_own_database(data_dir)? => {
+            log::info!(
+                server = server.as_str(), database:% = directory.join(SQLITE_FILE).display();
+                "this data directory is empty: using the database of the running cluster from now on"
+            );
+            marker.set_location(&Location::Shared(directory.to_owned()))?;
+            (directory.to_owned(), true)
+        }
+        _ => (data_dir.to_owned(), false),
+    };
+    let directory = directory.canonicalize().with_context(|| {
+        format!(
+            "the database {} is missing. Restore it, or delete {} to start without its data and accounts",
+            directory.join(SQLITE_FILE).display(),
+            marker.path().display()
+        )
+    })?;
+
+    match in_use {
+        Some((server, other)) if other != directory => bail!(
+            "the running server {server} of the cluster {} uses the database in {other}, and this one would use that in \
+             {own}. To merge them, stop all servers and run `hubbubd migrate --data-dir {other} {own}`. To run a \
+             separate hub, choose another --cluster",
+            config.cluster.name,
+            other = other.display(),
+            own = directory.display(),
+        ),
+        _ => Ok(Home { directory, must_exist }),
+    }
+}

@@ -1,0 +1,87 @@
+//! Finds the SQLite files of earlier versions, in which each server had its own.
+
+use crate::data_dir::{has_own_database, Flag, Location, Marker, SQLITE_FILE};
+use anyhow::{bail, Context};
+use hubbub_store::{Error, Reader, Sql, Sqlite, SqliteReader};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Returns whether the file in a directory has accounts, rules or bans in the format of earlier versions. Does not change it.
+pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
+    let mut reader = SqliteReader::open(directory)?;
+    if reader.query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'access'", &[])?.is_none() {
+        return Ok(false);
+    }
+    let select =
+        "SELECT 1 FROM access WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' LIMIT 1";
+    Ok(reader.query_opt(select, &[])?.is_some())
+}
+
+/// Returns the default data directories of named servers below `home` that still have a file of their own.
+pub fn unmerged_directories(home: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(home)? {
+        let entry = entry?;
+        // Those with `@` have the files of other clusters.
+        let is_server = entry.file_name().to_str().is_some_and(|name| !name.starts_with(['@', '.']));
+        if is_server && entry.path().join(SQLITE_FILE).is_file() && has_own_database(&entry.path())? {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// Makes sure that a server without `--data-dir` leaves no earlier file behind when it uses the cluster's file in `home`.
+/// If the server's own file is the only one, it is copied there.
+///
+/// # Errors
+/// Fails with instructions if there are several files to merge.
+pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result<()> {
+    let has_home = has_own_database(home)?;
+    // The first server of any cluster has the directory in which the default cluster has its file.
+    let is_default_home = home.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
+    let has_own = data_dir != home && !is_default_home && has_own_database(data_dir)?;
+
+    // Once the cluster's file is upgraded, the file of another server concerns only that server.
+    let is_upgraded = has_home && !Sqlite::is_legacy(home).unwrap_or(false);
+    let mut sources = if is_upgraded { Vec::new() } else { unmerged_directories(home)? };
+    if has_own && !sources.iter().any(|source| source == data_dir) {
+        sources.push(data_dir.to_owned());
+    }
+
+    match &sources[..] {
+        [] => Ok(()),
+        [source] if !has_home => copy(source, home).with_context(|| {
+            format!("cannot copy the database in {} to {}", source.display(), home.display())
+        }),
+        _ => {
+            let sources: Vec<_> = sources.iter().map(|source| source.display().to_string()).collect();
+            bail!(
+                "the servers of a machine now share one database, but there are several. Stop all servers, and merge them \
+                 with `hubbubd migrate --data-dir {} {}`. Move away those that belong to another cluster first",
+                home.display(),
+                sources.join(" ")
+            )
+        }
+    }
+}
+
+/// Copies a database to a directory that has none, and makes the source point to the copy.
+fn copy(source: &Path, home: &Path) -> anyhow::Result<()> {
+    let _stopped = Sqlite::lock_stopped(source)?;
+    let partial = home.join("partial-copy.db");
+    let _ = fs::remove_file(&partial);
+    SqliteReader::open(source)?.backup(&partial)?;
+    fs::rename(&partial, home.join(SQLITE_FILE))?;
+
+    let marker = Marker::new(home);
+    marker.set_location(&Location::Own)?;
+    if Marker::new(source).has(Flag::HasAcl)? {
+        marker.set(Flag::HasAcl)?;
+    }
+    Marker::new(source).set_location(&Location::Shared(home.canonicalize()?))?;
+    log::info!(from:% = source.display(), to:% = home.display(); "copied the database; the original is no longer used");
+    Ok(())
+}

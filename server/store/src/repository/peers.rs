@@ -1,0 +1,71 @@
+//! The registry of running servers, and the secret with which they authenticate each other.
+//!
+//! A server registers the random id of its run when it starts. Others admit it only if they can read that id, so a server
+//! on a restored copy of the database cannot join, although it has the secret.
+
+use crate::{Error, Sql};
+use std::time::Duration;
+
+/// How long a row lasts without renewal.
+const EXPIRY_MS: i64 = 300_000;
+/// How long a new secret is only accepted before it is also used. Servers must have read it by then.
+pub const ROTATION_DELAY: Duration = Duration::from_secs(5);
+/// How long the previous secret is accepted after that.
+pub const ROTATION_OVERLAP: Duration = Duration::from_secs(30);
+
+/// A running server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// The UUID of its run.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Its peer address, as `IP:PORT`.
+    pub address: String,
+    /// When it last renewed its row, in milliseconds since the Unix epoch. [`register`] ignores it.
+    pub renewed_ms: i64,
+}
+
+/// Adds or renews a server's row.
+pub fn register(sql: &mut dyn Sql, peer: &Peer) -> Result<(), Error> {
+    let upsert = "INSERT INTO peer (id, name, address, renewed_ms) VALUES ($1, $2, $3, now_ms())
+        ON CONFLICT (id) DO UPDATE SET renewed_ms = excluded.renewed_ms";
+    sql.execute(upsert, &[&peer.id, &peer.name, &peer.address]).map(drop)
+}
+
+/// Deletes a server's row.
+pub fn unregister(sql: &mut dyn Sql, id: &str) -> Result<(), Error> {
+    sql.execute("DELETE FROM peer WHERE id = $1", &[&id]).map(drop)
+}
+
+/// Deletes the rows that have not been renewed for five minutes.
+pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
+    sql.execute("DELETE FROM peer WHERE renewed_ms < now_ms() - $1", &[&EXPIRY_MS]).map(drop)
+}
+
+/// Returns all rows.
+pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
+    let rows = sql.query("SELECT id, name, address, renewed_ms FROM peer", &[])?;
+    rows.iter()
+        .map(|row| {
+            Ok(Peer { id: row.get(0)?, name: row.get(1)?, address: row.get(2)?, renewed_ms: row.get(3)? })
+        })
+        .collect()
+}
+
+/// Returns the secrets to accept. The first is the one to use.
+pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
+    let select = "SELECT secret FROM cluster_secret
+        WHERE active_ms >= (SELECT coalesce(max(active_ms), 0) FROM cluster_secret WHERE active_ms <= now_ms() - $1)
+        ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
+    let overlap = ROTATION_OVERLAP.as_millis() as i64;
+    sql.query(select, &[&overlap])?.iter().map(|row| row.get(0)).collect()
+}
+
+/// Replaces the secret, which takes [`ROTATION_DELAY`] and [`ROTATION_OVERLAP`].
+pub fn rotate_secret(sql: &mut dyn Sql, secret: &str) -> Result<(), Error> {
+    let accepted = secrets(sql)?;
+    sql.execute("DELETE FROM cluster_secret WHERE NOT (secret = ANY($1))", &[&accepted])?;
+    let insert = "INSERT INTO cluster_secret (secret, active_ms) VALUES ($1, now_ms() + $2)";
+    sql.execute(insert, &[&secret, &(ROTATION_DELAY.as_millis() as i64)]).map(drop)
+}

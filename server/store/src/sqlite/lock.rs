@@ -1,0 +1,209 @@
+//! The file locks by which processes share one database: the write lock, and one slot per process.
+//!
+//! SQLite's own busy handler polls, which starves a writer for up to a second. Writers therefore queue in the kernel, on
+//! `flock` of a separate file.
+
+use super::files::{private, Files};
+use crate::{Error, Kind};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The maximum number of processes on one file. A guess, far above the number of cores.
+const MAX_SLOTS: u16 = 1_024;
+
+/// The lock that a process holds during each write transaction.
+#[derive(Debug)]
+pub(super) struct WriteLock {
+    path: PathBuf,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    file: File,
+    waiter: Mutex<Waiter>,
+    acquired: Condvar,
+}
+
+/// The state of the thread that blocks in `flock`, which has no timeout of its own.
+#[derive(Debug)]
+enum Waiter {
+    None,
+    Wanted,
+    /// The caller has timed out. The thread releases the lock as soon as it gets it.
+    Abandoned,
+    Done(io::Result<()>),
+}
+
+/// Holds the [`WriteLock`] until it is dropped.
+#[derive(Debug)]
+pub(super) struct WriteGuard(Arc<Shared>);
+
+impl Drop for WriteGuard {
+    fn drop(&mut self) {
+        let _ = self.0.file.unlock();
+    }
+}
+
+impl WriteLock {
+    pub(super) fn open(files: &Files) -> Result<WriteLock, Error> {
+        let path = files.beside(".lock");
+        let file = private().open(&path).map_err(|error| cannot_lock(&path, error))?;
+        let shared = Arc::new(Shared { file, waiter: Mutex::new(Waiter::None), acquired: Condvar::new() });
+        Ok(WriteLock { path, shared })
+    }
+
+    /// Waits for the lock. Fails with [`Kind::Away`] and the holder's pid after `timeout`.
+    pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
+        let mut waiter = self.shared.waiter.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*waiter, Waiter::None) {
+            match self.shared.file.try_lock() {
+                Ok(()) => return Ok(WriteGuard(self.shared.clone())),
+                Err(TryLockError::Error(error)) => return Err(cannot_lock(&self.path, error)),
+                Err(TryLockError::WouldBlock) => {}
+            }
+            let shared = self.shared.clone();
+            let thread = std::thread::Builder::new().name("lock".to_owned());
+            thread.spawn(move || shared.block()).map_err(|error| cannot_lock(&self.path, error))?;
+        }
+        *waiter = Waiter::Wanted;
+
+        let waited =
+            self.shared.acquired.wait_timeout_while(waiter, timeout, |it| matches!(it, Waiter::Wanted));
+        let (mut waiter, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if let Waiter::Done(result) = std::mem::replace(&mut *waiter, Waiter::Abandoned) {
+            *waiter = Waiter::None;
+            return result
+                .map(|()| WriteGuard(self.shared.clone()))
+                .map_err(|error| cannot_lock(&self.path, error));
+        }
+
+        let holder =
+            self.holder().map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"));
+        let message = format!(
+            "{holder} has held the write lock {} for {} s; if it is suspended or an older version, resume or stop it",
+            self.path.display(),
+            timeout.as_secs()
+        );
+        Err(Error::new(Kind::Away, message))
+    }
+
+    /// Looks up the holder's pid. A line is `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`; see proc_locks(5).
+    fn holder(&self) -> Option<u32> {
+        let inode = format!(":{}", self.shared.file.metadata().ok()?.ino());
+        fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
+                _ => None,
+            }
+        })
+    }
+}
+
+impl Shared {
+    fn block(&self) {
+        let result = loop {
+            match self.file.lock() {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => break result,
+            }
+        };
+
+        let mut waiter = self.waiter.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*waiter, Waiter::Wanted) {
+            *waiter = Waiter::Done(result);
+            self.acquired.notify_one();
+        } else {
+            let _ = self.file.unlock();
+            *waiter = Waiter::None;
+        }
+    }
+}
+
+/// A small number that no other running process has. The kernel frees it when the process ends.
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub(super) index: u16,
+    file: File,
+}
+
+impl Slot {
+    /// Takes the lowest free slot.
+    pub(super) fn acquire(files: &Files, _: &WriteGuard) -> Result<Slot, Error> {
+        let free = (0..MAX_SLOTS).find_map(|index| Slot::try_acquire(files, index).transpose());
+        free.unwrap_or_else(|| Err(Error::new(Kind::InUse, format!("{MAX_SLOTS} servers use this database"))))
+    }
+
+    /// Returns whether all other slots are free. The guard keeps the probing from displacing a starting process.
+    pub(super) fn is_alone(&self, files: &Files, _: &WriteGuard) -> bool {
+        let used = (0..MAX_SLOTS).take_while(|index| path(files, *index).exists());
+        used.filter(|index| *index != self.index)
+            .all(|index| matches!(Slot::try_acquire(files, index), Ok(Some(_))))
+    }
+
+    fn try_acquire(files: &Files, index: u16) -> Result<Option<Slot>, Error> {
+        let path = path(files, index);
+        let file = private().open(&path).map_err(|error| cannot_lock(&path, error))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(Slot { index, file })),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(cannot_lock(&path, error)),
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread has forked shares the lock until its `exec`.
+        let _ = self.file.unlock();
+    }
+}
+
+fn path(files: &Files, slot: u16) -> PathBuf {
+    files.beside(&format!(".slot-{slot}"))
+}
+
+fn cannot_lock(path: &std::path::Path, error: io::Error) -> Error {
+    Error::io(format!("cannot lock {}", path.display()), error)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn a_timeout_names_the_holder_and_leaves_the_lock_usable() {
+        let directory = tempfile::tempdir().unwrap();
+        let [mut first, mut second] =
+            [(); 2].map(|()| WriteLock::open(&Files::new(directory.path())).unwrap());
+        let guard = first.acquire(PATIENCE).unwrap();
+
+        let error = second.acquire(Duration::from_millis(10)).unwrap_err();
+        assert!(error.message.starts_with(&format!("process {} ", std::process::id())), "{error}");
+
+        drop(guard);
+        drop(first.acquire(PATIENCE).unwrap());
+        drop(second.acquire(PATIENCE).unwrap());
+    }
+
+    #[test]
+    fn the_lowest_free_slot_is_reused() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path());
+        let guard = WriteLock::open(&files).unwrap().acquire(PATIENCE).unwrap();
+        let [first, second] = [(); 2].map(|()| Slot::acquire(&files, &guard).unwrap());
+        assert!(!second.is_alone(&files, &guard));
+
+        let _inherited = first.file.try_clone().unwrap();
+        drop(first);
+        assert!(second.is_alone(&files, &guard));
+        assert_eq!((Slot::acquire(&files, &guard).unwrap().index, second.index), (0, 1));
+    }
+}
