@@ -219,9 +219,9 @@ impl ChannelManager {
         if let Some(at_ms) = row.deleted_ms {
             self.kept.lock().note_deleted(row.name, at_ms);
         }
-        self.last_seq(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
         let is_only_deleted = row.kept.is_none() && row.messages == 0 && !row.is_on_disk;
         if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_short() {
+            self.last_seq(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
             return is_only_deleted;
         }
         let name: Arc<str> = row.name.into();

@@ -301,7 +301,7 @@ fn servers_to_join_come_from_every_source() {
 }
 
 #[test]
-fn connections_to_other_machines_need_a_secret() {
+fn connections_to_other_machines_need_postgres_or_a_secret() {
     for (words, option) in [
         (&["--peer-listen", "0.0.0.0:7412"][..], "peer-listen"),
         (&["--peer-listen", "[::]:0"], "peer-listen"),
@@ -314,8 +314,13 @@ fn connections_to_other_machines_need_a_secret() {
         assert_eq!(told.len(), 1, "{told:?}");
         assert!(told[0].starts_with(&format!("--{option}: ")), "{told:?}");
         assert!(told[0].contains("--cluster-secret-file"), "{told:?}");
-        let config = loaded(words, &[("HUBBUB_CLUSTER_SECRET", "0123456789abcdef")]).unwrap().config;
-        assert!(beyond(config.peer_listen.value), "{words:?}: it is reachable");
+        let (memory, secret) = (("HUBBUB_STORE", "memory"), ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef"));
+        assert!(errors(words, &[secret])[0].contains("--store postgres://"));
+        assert!(errors(words, &[memory])[0].contains("without a secret"));
+        for variables in [&[memory, secret][..], &[("HUBBUB_STORE", "postgres://hubbub@db/hubbub")]] {
+            let config = loaded(words, variables).unwrap().config;
+            assert!(beyond(config.peer_listen.value), "{words:?}: it is reachable");
+        }
     }
     for words in [&["--peer-listen", "[::1]:0"][..], &["--join", "localhost,127.0.0.1:1"]] {
         let config = loaded(words, &[]).unwrap().config;
