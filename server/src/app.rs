@@ -83,7 +83,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     let watch = is_shared.then(|| database.watch()).transpose().context("cannot watch the database")?;
     if is_shared {
         store::restore(&*database, &policy, hub).map_err(explain)?;
-        store::restore_access(&*database.reader()?, &cluster.access).map_err(explain)?;
+        store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(explain)?;
         queues::restore(&*database, hub, now).map_err(explain)?;
     }
     let store = Arc::new(Store::start(database, home.as_deref().map(Marker::new), hub).map_err(explain)?);
@@ -113,6 +113,10 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     }
     rt::spawn(store::keep_values(hub.clone(), Some(store.clone())));
     rt::spawn(enforce(server.clone(), writer.clone()));
+    if let Ok(engine) = server.engine() {
+        rt::spawn(server.acl.clone().follow(engine.clone()));
+        rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
+    }
     rt::spawn(queues::keep(writer.clone(), server.services.clone(), is_shared.then(|| store.clone())));
     rt::spawn(publish_dead_letters(server.clone(), writer.clone()));
     if let Some(tls) = &listener.tls {
@@ -181,6 +185,9 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     rt::before(deadline, flush_dead_letters(&server)).await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
+    if let Ok(engine) = server.engine() {
+        server.acl.save_uses(engine);
+    }
     // Nothing changes any more.
     queues::save_all(hub, &store);
     if hub.values.has_unsaved() {
@@ -434,22 +441,18 @@ async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Replicates ACL changes, and re-authorizes connected clients.
+/// Re-authorizes connected clients after ACL changes and token expiry, and reports that to linked servers.
 async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
     // The first round always enforces: a crash may have come between a revocation and its cleanup.
-    let (mut stamp, mut next_end) = (None, None);
+    let (mut stamp, mut next_end, mut reported) = (None, None, None);
     loop {
         let changed = server.access.changed.listen();
         let mut batch = Batch::new(Now::read());
-        let awaiting = std::mem::take(&mut *server.awaiting_enforcement.lock());
-        let news = server.access.take_news();
-        if !news.is_empty() {
-            server.cluster.peers.decided(&news, &mut batch);
-            server.keep_records(news);
-        }
+        let awaiting = server.acl.take_awaiting();
+        let version = server.access.records().version();
         let now_ms = batch.now.unix_ms;
         let has_ended = next_end.is_some_and(|at_ms| at_ms <= now_ms);
-        next_end = server.access.next_end(now_ms);
+        next_end = server.access.records().next_expiry(now_ms);
         if has_ended || stamp != Some(server.access.stamp(None)) {
             stamp = Some(server.access.stamp(None));
             server.revoke_schedules(now_ms);
@@ -459,6 +462,9 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
             }
         }
         drop(awaiting);
+        if reported.replace(version) != Some(version) {
+            server.cluster.peers.send_acl_version(version.number, &mut batch);
+        }
         writer.finish(batch).await;
         let left = next_end.map_or(LOOK_AT_CLOCK, |at_ms| {
             Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())

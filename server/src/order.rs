@@ -5,7 +5,7 @@ use crate::access::Access;
 use crate::net::writer::Writer;
 use crate::operations::Incoming;
 use crate::rt;
-use crate::store::{self, Store};
+use crate::store::Store;
 use hubbub_hub::order::End;
 use hubbub_hub::{Batch, Channel, Hub, Item, Now, Run, Stamp};
 use hubbub_shared::message_id::MessageId;
@@ -123,7 +123,6 @@ impl Watcher {
             }
             if next_look <= Instant::now() {
                 self.look();
-                self.load_first_account();
                 next_look = Instant::now() + LOOK_EVERY;
             }
         }
@@ -148,21 +147,6 @@ impl Watcher {
         self.store.write(Box::new(Incoming::new(channels, self.access.clone(), done)));
         self.taking = Some(taking);
         Ok(())
-    }
-
-    /// Closes this server once another one has created an account. Without a link between them, it would stay open.
-    fn load_first_account(&mut self) {
-        if self.access.has_accounts() || !self.watch.has_accounts().unwrap_or(false) {
-            return;
-        }
-        let access = self.access.clone();
-        self.store.read(move |reader| {
-            if let Err(error) = store::restore_access(reader, &access) {
-                log::error!("cannot load the accounts that another server has created: {error}");
-            }
-            access.changed.notify(usize::MAX);
-            Box::new(|_, _| {})
-        });
     }
 
     /// Finds out how far the channels are, and what the database promises.

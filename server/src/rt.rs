@@ -20,6 +20,9 @@ pub type Acceptor = async_io::Async<TcpListener>;
 /// A non-blocking UDP socket.
 pub type Packets = async_io::Async<UdpSocket>;
 
+/// A fair mutex that may be held across an `await`.
+pub type Mutex<T> = async_std::sync::Mutex<T>;
+
 /// Starts a detached task.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     // Dropping the handle detaches the task.

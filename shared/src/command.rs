@@ -203,7 +203,7 @@ verbs! {
     Services "services" ["list services"] "" "list the services" [] Something;
     Reverse "reverse" [] "TEXT…" "reverse a text" [req("text", Rest)] Something;
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
-        "show or set your welcome, shown by whois and to clients that message you for the first time; with scope=server, what this server greets clients with"
+        "show or set your welcome, shown by whois and to clients that message you for the first time; with scope=server, what all servers greet clients with"
         [opt("scope", Flag), opt("text", Rest)] Something;
     Quiet "quiet" [] "on|off" "turn the ok lines for publishes off or on"
         [req("state", Choice(&["on", "off"]))] Nothing TextOnly;

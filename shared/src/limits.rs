@@ -75,8 +75,8 @@ pub const MAX_QUEUES_PER_ACCOUNT: usize = MAX_QUEUES / 10;
 pub const MAX_TOKENS: usize = 200;
 /// Expired and logged-out tokens of one account. Beyond it, the oldest are deleted. A guess: years of daily logins.
 pub const MAX_INACTIVE_TOKENS: usize = 1_000;
-/// Tokens that an account may create per day on one server; over it: `too-many`. Admins are exempt. A guess: each leaves a
-/// tombstone.
+/// Tokens that an account may create per day on one server; over it: `too-many`. Admins are exempt. A guess: each is a
+/// commit that all servers read.
 pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// The longest chain of tokens that were each created with the previous one. It bounds the cost of validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;

@@ -50,7 +50,11 @@ impl Disk {
 
     /// A hub with this disk.
     pub fn hub(&self) -> Builder {
-        let builder = hub::builder().name("alpha").data_dir(self.path());
+        self.with_store(hub::builder().name("alpha").data_dir(self.path()))
+    }
+
+    /// Adds the option that selects this database, if it is not in the data folder.
+    pub fn with_store(&self, builder: Builder) -> Builder {
         match &self.database {
             Some((_, url)) => builder.args(["--store", url]),
             None => builder,

@@ -17,7 +17,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("services", &[]),
     ("store", &["access", "services"]),
     ("cluster", &["access", "services", "net", "config"]),
-    ("engine", &["cluster", "net", "store"]),
+    ("engine", &["access", "cluster", "net", "store"]),
     ("operations", &["access", "services", "cluster", "store", "engine"]),
     ("protocols", &["access", "engine", "operations", "net", "config"]),
     ("queues", &["cluster", "net", "services", "store"]),

@@ -4,15 +4,14 @@ use crate::support::Hub;
 use crate::{run, told, until};
 use futures::StreamExt;
 use hubbub_client::{Code, Error, Event, Options};
-use hubbub_server::access::records::{self, Entry};
 use hubbub_shared::access::Access;
 
 /// A hub whose channels under `team` are open to Ann alone, and her token.
 fn closed_hub() -> (Hub, String) {
     let hub = Hub::start("alpha");
     let token = hub.adds("ann");
-    hub.decide(&records::rule("everyone", "team.>"), Some(Entry::Rule(Access::None)));
-    hub.decide(&records::rule("ann", "team.>"), Some(Entry::Rule(Access::ReadWrite)));
+    hub.set_rule("everyone", "team.>", Access::None);
+    hub.set_rule("ann", "team.>", Access::ReadWrite);
     (hub, token)
 }
 
@@ -30,7 +29,7 @@ fn a_client_logs_in_again_until_its_token_is_deleted() {
         client.publish("team.x", 1).await.unwrap();
         assert_eq!(told(&mut team, 1).await, ["team.x: 1"]);
 
-        hub.decide(&records::token(&id), None);
+        hub.delete_token(&id);
         let refused = loop {
             match events.next().await.expect("it is told why") {
                 Event::Refused(refusal) => break refusal,
@@ -67,7 +66,7 @@ fn what_is_closed_ends_and_the_rest_goes_on() {
         let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
         let mut both = client.subscribe(["team.a", "team.b"]).await.unwrap();
         let mut one = client.subscribe(["team.b"]).await.unwrap();
-        hub.decide(&records::rule("ann", "team.b"), Some(Entry::Rule(Access::None)));
+        hub.set_rule("ann", "team.b", Access::None);
         assert!(one.next().await.is_none());
         hub.publish("team.b", "1");
         hub.publish("team.a", "2");
@@ -83,7 +82,7 @@ fn what_is_closed_ends_and_the_rest_goes_on() {
 fn dropping_a_revoked_service_leaves_its_successor_alone() {
     run(async {
         let (hub, token) = closed_hub();
-        let set_right = |access| hub.decide(&records::rule("ann", "service:copy"), Some(Entry::Rule(access)));
+        let set_right = |access| hub.set_rule("ann", "service:copy", access);
         set_right(Access::ReadWrite);
         let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
         let mut revoked = client.serve("copy", "").await.unwrap();
@@ -108,7 +107,7 @@ fn a_subscription_reports_that_its_login_was_revoked() {
             let mut team = client.subscribe(["team.x"]).await.unwrap();
             assert!(team.refusal().is_none());
 
-            hub.decide(&records::token(&id), None);
+            hub.delete_token(&id);
             while team.next().await.is_some() {}
             assert_eq!(team.refusal().unwrap().code, Code::NotAllowed);
         });

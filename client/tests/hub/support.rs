@@ -10,7 +10,7 @@ use hubbub_client::Client;
 use hubbub_hub::{
     AccountId, Batch, Credential, Farewell, Item, Now, Principal, Publisher, Reach, Run, Wanted,
 };
-use hubbub_server::access::records::{self, Account, Entry, Record, Role, Token};
+use hubbub_server::access::records::{Account, Changes, Role, Token, Version};
 use hubbub_server::access::{name_token, new_token, Access};
 use hubbub_server::cluster::membership::State;
 use hubbub_server::cluster::server_manager::Seen;
@@ -125,30 +125,39 @@ impl Hub {
         self.server.cluster.see(addrs.iter().enumerate().map(other).collect());
     }
 
-    /// Decides something as an admin does, or takes it back, and has all clients feel it.
-    pub fn decide(&self, key: &str, entry: Option<Entry>) {
-        let access = &self.server.access;
-        let at_ms = access.records().at_ms(key).unwrap_or_default() + 1;
-        access.take(vec![(key.to_owned(), Record { at_ms, entry })]);
+    /// Updates the ACL cache as a commit does, and re-authorizes all clients.
+    fn change_acl(&self, change: impl FnOnce(&mut Changes)) {
+        let mut changes = Changes::default();
+        change(&mut changes);
+        self.server.access.apply(Version::default(), changes);
         self.act(|hub, batch| {
             hub.clients.all().iter().for_each(|client| self.server.enforce(client, batch));
         });
     }
 
+    pub fn set_rule(&self, who: &str, subject: &str, access: hubbub_shared::access::Access) {
+        let key = (who.to_owned(), subject.parse().unwrap());
+        self.change_acl(|changes| changes.rules.extend([(key, Some(access))]));
+    }
+
+    pub fn delete_token(&self, id: &str) {
+        self.change_acl(|changes| changes.tokens.extend([(id.to_owned(), None)]));
+    }
+
     /// Adds an account, and returns a token for it.
     pub fn adds(&self, name: &str) -> String {
-        let account = Entry::Account(Account {
+        let account = Account {
             name: name.to_owned(),
             role: Role::User,
             password: None,
             serial: 0,
             password_version: 0,
             name_reused_ms: None,
-        });
-        self.decide(&records::account(name), Some(account));
-        let token = new_token().unwrap();
-        let (id, hash) = name_token(&token);
-        let entry = Entry::Token(Token {
+            created_ms: 0,
+        };
+        let secret = new_token().unwrap();
+        let (id, hash) = name_token(&secret);
+        let token = Token {
             account: name.to_owned(),
             hash,
             label: String::new(),
@@ -157,9 +166,14 @@ impl Hub {
             serial: 0,
             issued_by: None,
             logged_out: false,
+            created_ms: 0,
+        };
+        self.change_acl(|changes| {
+            changes.names.insert(name.to_owned(), None);
+            changes.accounts.insert(name.to_owned(), Some(account));
+            changes.tokens.insert(id, Some(token));
         });
-        self.decide(&records::token(&id), Some(entry));
-        token
+        secret
     }
 
     /// Sends all clients to the other servers.

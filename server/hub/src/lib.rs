@@ -341,16 +341,17 @@ impl Hub {
         Ok(delivered)
     }
 
-    /// Whether a direct message comes for the first time: one with a key may come again. Notes it.
-    pub fn is_first(&self, key: Option<&str>, now: Instant) -> bool {
-        let Some(key) = key else { return true };
-        let keys = [Keys::split(key.into(), 0)];
-        let mut once = self.once.lock();
-        let is_first = !has_come(&mut once, &keys, now);
-        if is_first {
+    /// Returns whether this server has recently accepted a direct message with this idempotency key.
+    pub fn has_direct_key(&self, key: &str, now: Instant) -> bool {
+        has_come(&mut self.once.lock(), &[Keys::split(key.into(), 0)], now)
+    }
+
+    /// Records the idempotency key of a direct message that was stored.
+    pub fn note_direct_key(&self, key: &str, now: Instant) {
+        let (mut once, keys) = (self.once.lock(), [Keys::split(key.into(), 0)]);
+        if !has_come(&mut once, &keys, now) {
             note(&mut once, &keys, now);
         }
-        is_first
     }
 
     /// Queues a refusal to a client.

@@ -134,6 +134,8 @@ struct Queue {
     open: bool,
     /// Whether it is closed because it exceeded its limit.
     overflowed: bool,
+    /// Whether queued bytes may have been dropped.
+    discarded: bool,
     /// Whether the last message is queued.
     ended: bool,
     /// Whether it must not grow when memory is short.
@@ -169,6 +171,7 @@ impl Outbox {
             writer: Writer::Idle,
             open: true,
             overflowed: false,
+            discarded: false,
             ended: false,
             is_modest,
             messages: 0,
@@ -304,6 +307,11 @@ impl Outbox {
         self.queue.lock().overflowed
     }
 
+    /// Returns whether queued bytes may have been dropped, because the connection broke or its client was too slow.
+    pub fn has_discarded(&self) -> bool {
+        self.queue.lock().discarded
+    }
+
     /// Messages queued so far.
     pub fn messages(&self) -> u64 {
         self.queue.lock().messages
@@ -375,6 +383,7 @@ impl Queue {
     }
 
     fn empty(&mut self) {
+        self.discarded = true;
         self.blocks = Blocks::new();
         self.tail = Vec::new();
         self.length = 0;

@@ -36,6 +36,11 @@ pub trait Stream: Send + Sync {
     /// Acknowledges received data at once, if the transport would delay that.
     fn acknowledge(&self) {}
 
+    /// Returns whether the connection was reset or has timed out, so that the peer may not have read what was written.
+    fn is_reset(&self) -> bool {
+        false
+    }
+
     /// Whether nobody on the way can read what is sent.
     fn is_encrypted(&self) -> bool {
         false

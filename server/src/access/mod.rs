@@ -1,7 +1,8 @@
-//! Who may do what. Admins decide it by [`records`], which all servers share; [`rules`] say how they are read. Every
-//! operation asks here, and no protocol decides by itself. A hub that nobody has set up lets everybody on its own machine
-//! do everything.
+//! Authorization. The database holds the [`records`], every server reads them from its [`AclCache`], and [`rules`] defines
+//! how they are evaluated. Every operation asks here, and no protocol decides by itself. A hub that nobody has set up lets
+//! everybody on its own machine do everything.
 
+mod cache;
 mod names;
 pub mod operator;
 mod principals;
@@ -11,6 +12,7 @@ mod secrets;
 pub mod throttle;
 mod view;
 
+pub use cache::{AclCache, TokenUsage};
 pub use secrets::{digest, hash_password, matches_password, name_token, new_token, unguessable};
 pub use view::View;
 
@@ -20,23 +22,16 @@ use hubbub_hub::{Client, Login, Principal};
 use hubbub_shared::access::{Access as Given, Kind, Right, Rule, Subject};
 use hubbub_shared::names::{fold, is_dead, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
-use names::ReservedNames;
 use operator::Token;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use records::{Entry, Record, Records, Role, EVERYONE};
+use parking_lot::RwLock;
+use records::{Ban, Changes, Role, Version, EVERYONE};
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
-use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 
-/// How long it is remembered that a message was delivered to somebody who had been away.
-pub const DELIVERED_MS: i64 = 86_400_000;
-/// The most records: accounts, tokens, rules and bans. A guess at some ten megabytes.
+/// The most accounts, tokens, rules and bans. A guess at some ten megabytes.
 const MAX_RECORDS: usize = 100_000;
-/// A token's last use is noted once in this time, because all servers hear of it.
-const USED_EVERY_MS: i64 = 60_000;
 
 /// The rights of anonymous clients before the first account is created. From then on, they have only what rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,26 +50,14 @@ pub struct Access {
     anonymous: AnonymousPolicy,
     /// What each user may do.
     pub allowance: Allowance,
-    known: RwLock<Known>,
+    known: RwLock<AclCache>,
     /// Changes whenever somebody's rights may have changed.
     version: AtomicU32,
     /// Whether nothing was ever decided, so that everybody may do everything.
     is_plain: AtomicBool,
     last_login: AtomicU32,
-    /// What was decided, and is still to be told to other servers.
-    news: Mutex<Vec<(String, Record)>>,
-    /// Notified when rights may have changed.
+    /// Notified after every update of the cache. [`Access::stamp`] shows whether rights may have changed.
     pub changed: Event,
-}
-
-#[derive(Default)]
-struct Known {
-    records: Records,
-    reserved: ReservedNames,
-    /// The rules of each account and of everyone, in the order in which they count.
-    rules: HashMap<Box<str>, Vec<Rule>>,
-    /// Whether a peer may have records that this server has never received.
-    is_incomplete: bool,
 }
 
 /// What somebody may do by default.
@@ -95,7 +78,6 @@ impl Access {
             version: AtomicU32::new(0),
             is_plain: AtomicBool::new(anonymous == AnonymousPolicy::Open),
             last_login: AtomicU32::new(0),
-            news: Mutex::default(),
             changed: Event::new(),
         }
     }
@@ -112,102 +94,53 @@ impl Access {
         version << 32 | u64::from(login.map_or(0, |login| login.number))
     }
 
-    /// Everything that was decided.
-    pub fn records(&self) -> impl std::ops::Deref<Target = Records> + '_ {
-        RwLockReadGuard::map(self.known.read(), |known| &known.records)
+    /// Locks the cache for reading.
+    pub fn records(&self) -> impl std::ops::Deref<Target = AclCache> + '_ {
+        // Recursive, because another thread may be waiting to update it.
+        self.known.read_recursive()
     }
 
-    /// Applies changes made on this server, and returns them as records. A key without an entry is deleted.
-    pub fn apply(&self, changes: Vec<(String, Option<Entry>)>, now_ms: i64) -> Vec<(String, Record)> {
-        let record = |(key, entry): (String, Option<Entry>)| {
-            // Later than the record that it replaces, even if that came from a server whose clock is ahead.
-            let at_ms = now_ms.max(self.records().at_ms(&key).map_or(0, |at_ms| at_ms + 1));
-            (key, Record { at_ms, entry })
-        };
-        let records: Vec<_> = changes.into_iter().map(record).collect();
-        self.take(records.clone());
-        records
-    }
-
-    /// Takes records of this server's admins or of other servers. What is new goes on to the others.
-    pub fn take(&self, records: Vec<(String, Record)>) {
-        let new = self.restore(records);
-        if !new.is_empty() {
-            self.news.lock().extend(new);
-            self.changed.notify(usize::MAX);
-        }
-    }
-
-    /// Whether there is room for more records. Half of it is reserved for admins. Tombstones do not count.
-    pub fn has_room(&self, for_admin: bool) -> bool {
-        self.records().live() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
-    }
-
-    /// Whether there is room for another offline message. Those delivered within [`DELIVERED_MS`] still count.
-    pub fn has_room_for_message(&self, now_ms: i64) -> bool {
-        let used = self.known.write().records.prune_offline_messages(now_ms - DELIVERED_MS);
-        used < MAX_RECORDS / 4 && self.has_room(false)
-    }
-
-    /// Withholds the default rights of an open hub until `synced` completes. Takes effect before the returned future is polled.
-    pub fn close_until(self: Arc<Self>, synced: impl Future<Output = ()>) -> impl Future<Output = ()> {
-        let (was_plain, version) = {
-            let mut known = self.known.write();
-            known.is_incomplete = true;
-            (self.is_plain.swap(false, Ordering::AcqRel), self.version.fetch_add(1, Ordering::AcqRel) + 1)
-        };
-        async move {
-            synced.await;
-            let mut known = self.known.write();
-            known.is_incomplete = false;
-            let is_unchanged = self.version.fetch_add(1, Ordering::AcqRel) == version;
-            self.is_plain.store(was_plain && is_unchanged, Ordering::Release);
-            self.changed.notify(usize::MAX);
-        }
-    }
-
-    /// What was decided since the last call.
-    pub fn take_news(&self) -> Vec<(String, Record)> {
-        std::mem::take(&mut self.news.lock())
-    }
-
-    /// Takes records of this server's database. Returns those that were new.
-    pub fn restore(&self, records: Vec<(String, Record)>) -> Vec<(String, Record)> {
+    /// Applies the committed changes that lead from the cached version to `version`.
+    pub fn apply(&self, version: Version, changes: Changes) {
         let mut known = self.known.write();
         // A new token changes the rights of no connection.
-        let is_neutral = |(key, record): &(String, Record)| {
-            ["used/", "inbox/", "group/"].iter().any(|kind| key.starts_with(kind))
-                || matches!(record.entry, Some(Entry::Token(_))) && known.records.at_ms(key).is_none()
-        };
-        let neutral: HashSet<_> =
-            records.iter().filter(|one| is_neutral(one)).map(|(key, _)| key.clone()).collect();
-        let mut new = records;
-        // The quota applies when a record is created. Dropping one here could lose a deny rule or a revocation.
-        new.retain(|(key, record)| known.records.take(key, record.clone()));
-        if new.iter().all(|(key, _)| neutral.contains(key)) {
-            return new;
+        let affects_rights = changes.has_acl() || changes.tokens.keys().any(|id| known.token(id).is_some());
+        known.apply(version, changes);
+        if affects_rights {
+            self.is_plain.store(false, Ordering::Release);
+            self.version.fetch_add(1, Ordering::AcqRel);
         }
-        for (key, record) in &new {
-            if let Some(name) = key.strip_prefix("account/") {
-                known.reserved.insert(name);
-            }
-            let Some((who, subject)) = key.strip_prefix("rule/").and_then(|key| key.split_once('/')) else {
-                continue;
-            };
-            // The hub stays closed even if only the rules of an account are left.
-            if who != EVERYONE {
-                known.reserved.insert(who);
-            }
-            let Ok(subject) = subject.parse::<Subject>() else { continue };
-            let access = match record.entry {
-                Some(Entry::Rule(access)) => Some(access),
-                _ => None,
-            };
-            rules::set(known.rules.entry(who.into()).or_default(), subject, access);
+        drop(known);
+        self.changed.notify(usize::MAX);
+    }
+
+    /// Replaces the cache. `has_acl` is whether the database ever had an account, a rule or a ban. Blocks while the old
+    /// cache is freed.
+    pub fn replace(&self, mut cache: AclCache, has_acl: bool) {
+        // Restoring a backup from before the first account must not open a running hub.
+        let forgotten = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
+        let names =
+            self.records().names.iter().filter(forgotten).map(|(name, at)| (name.clone(), *at)).collect();
+        cache.apply(cache.version, Changes { names, ..Changes::default() });
+
+        let mut known = self.known.write();
+        if has_acl || cache.has_accounts() || cache.rows() > 0 {
+            self.is_plain.store(false, Ordering::Release);
         }
-        self.is_plain.store(false, Ordering::Release);
+        std::mem::swap(&mut *known, &mut cache);
         self.version.fetch_add(1, Ordering::AcqRel);
-        new
+        drop(known);
+        self.changed.notify(usize::MAX);
+    }
+
+    /// Returns whether there is room for more records. Half of it is reserved for admins.
+    pub fn has_room(&self, for_admin: bool) -> bool {
+        self.records().rows() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
+    }
+
+    /// Returns the text that greets new clients. It is empty if none is set.
+    pub fn welcome(&self) -> String {
+        self.records().welcome.clone()
     }
 
     /// Whether a caller may read or write a channel, a service or a person. `client` is its connection. While nobody has
@@ -229,7 +162,7 @@ impl Access {
         if is_hubs_own {
             return self.may_use_own(login, client, right, &subject.pattern);
         }
-        let known = self.known.read();
+        let known = self.records();
         self.decide(&known, login, right, &subject)
             .map(drop)
             .map_err(|why| self.explain(&known, login, right, &subject, why))
@@ -254,13 +187,13 @@ impl Access {
             return self.may(login, None, right, kind, name).is_ok();
         }
         Subject::new(kind, name)
-            .is_ok_and(|subject| self.decide(&self.known.read(), login, right, &subject).is_ok())
+            .is_ok_and(|subject| self.decide(&self.records(), login, right, &subject).is_ok())
     }
 
     /// The rule by which a caller may do something, or the one by which it may not.
     fn decide<'a>(
         &self,
-        known: &'a Known,
+        known: &'a AclCache,
         login: Option<&Login>,
         right: Right,
         subject: &Subject,
@@ -277,7 +210,7 @@ impl Access {
     /// The rules of a caller, in the order in which they count.
     fn rules_of<'a>(
         &self,
-        known: &'a Known,
+        known: &'a AclCache,
         login: Option<&Login>,
     ) -> impl Iterator<Item = &'a Rule> + Clone {
         let of = |who: &str| known.rules.get(who).map(Vec::as_slice).unwrap_or_default();
@@ -286,10 +219,7 @@ impl Access {
     }
 
     /// What everybody may do where no rule says anything.
-    fn default(&self, known: &Known) -> &'static [Rule] {
-        if known.is_incomplete {
-            return &[];
-        }
+    fn default(&self, known: &AclCache) -> &'static [Rule] {
         let everyone = known.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
         let may_all = self.anonymous == AnonymousPolicy::Open
             && !known.has_accounts()
@@ -303,7 +233,7 @@ impl Access {
 
     fn explain(
         &self,
-        known: &Known,
+        known: &AclCache,
         login: Option<&Login>,
         right: Right,
         subject: &Subject,
@@ -356,7 +286,7 @@ impl Access {
         let id = client.map(|client| client.id.to_string()).unwrap_or_default();
         match first {
             Some("sys" | "dead") => {
-                let known = self.known.read();
+                let known = self.records();
                 if known.is_admin(login) || !self.default(&known).is_empty() {
                     return Ok(());
                 }
@@ -378,7 +308,7 @@ impl Access {
     }
 
     /// Whether a rule below `$dead` grants read access. Other rules, such as `>`, do not cover dead letters.
-    fn may_read_dead_letters(&self, known: &Known, login: Option<&Login>, subject: &Subject) -> bool {
+    fn may_read_dead_letters(&self, known: &AclCache, login: Option<&Login>, subject: &Subject) -> bool {
         let is_explicit = |rule: &&Rule| is_dead(&rule.subject.pattern);
         known
             .token_of(login)
@@ -393,7 +323,7 @@ impl Access {
         if self.is_plain() {
             return true;
         }
-        let known = self.known.read();
+        let known = self.records();
         let gives = |rule: &Rule| match right {
             Some(right) => rule.access.gives(right),
             None => rule.access != Given::None,
@@ -426,17 +356,17 @@ impl Access {
 
     /// Whether a caller is an admin.
     pub fn is_admin(&self, login: Option<&Login>) -> bool {
-        login.is_some() && self.known.read().is_admin(login)
+        login.is_some() && self.records().is_admin(login)
     }
 
     /// Whether a caller's token may do less than its account.
     pub fn is_narrow(&self, login: Option<&Login>) -> bool {
-        self.known.read().token_of(login).is_some()
+        self.records().token_of(login).is_some()
     }
 
     /// Returns whether an account was ever created. Deleting the last account does not open the hub again.
     pub fn has_accounts(&self) -> bool {
-        self.known.read().has_accounts()
+        self.records().has_accounts()
     }
 
     /// Whether there is an admin who is not called this. Otherwise nobody could change anything.
@@ -448,8 +378,8 @@ impl Access {
 
     /// Whether somebody may do something, and why.
     pub fn why(&self, who: &str, right: Right, subject: &Subject) -> (bool, String) {
-        let known = self.known.read();
-        let login = known.records.account(who).map(|account| self.login(account.password_principal()));
+        let known = self.records();
+        let login = known.account(who).map(|account| self.login(account.password_principal()));
         if known.is_admin(login.as_ref()) {
             return (true, format!("{who} is an admin"));
         }
@@ -458,14 +388,14 @@ impl Access {
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
             return (false, "no rule allows it".to_owned());
         };
-        let is_own = known.rules.get(&fold(who)).is_some_and(|own| own.contains(rule));
+        let is_own = known.rules.get(&*fold(who)).is_some_and(|own| own.contains(rule));
         let whose = if is_own { who } else { EVERYONE };
         (is_allowed, format!("{whose} has {} on {}", rule.access, rule.subject))
     }
 
     /// The rules for an account in the order in which they count, or all rules.
     pub fn rules_for(&self, who: Option<&str>) -> Vec<(String, Rule)> {
-        let known = self.known.read();
+        let known = self.records();
         let mut names: Vec<&str> = match who {
             Some(who) if !who.eq_ignore_ascii_case(EVERYONE) => vec![who],
             Some(_) => Vec::new(),
@@ -474,7 +404,7 @@ impl Access {
         names.sort_unstable();
         names.push(EVERYONE);
         let of = |name: &&str| {
-            let own = known.rules.get(&fold(name)).cloned().unwrap_or_default();
+            let own = known.rules.get(&*fold(name)).cloned().unwrap_or_default();
             own.into_iter().map(|rule| ((*name).to_owned(), rule)).collect::<Vec<_>>()
         };
         let mut rules: Vec<_> = names.iter().flat_map(of).collect();
@@ -500,7 +430,7 @@ impl Access {
     /// # Errors
     /// `name-taken` if another account has, or had, this name or a confusable one.
     pub fn check_name(&self, name: &ClientName, login: Option<&Login>) -> Result<bool, Refusal> {
-        let known = self.known.read();
+        let known = self.records();
         let Some(holder) = known.reserved.holder(name.as_str()) else { return Ok(false) };
         if login.and_then(Login::account).is_some_and(|own| own.eq_ignore_ascii_case(holder)) {
             return Ok(true);
@@ -511,7 +441,7 @@ impl Access {
 
     /// Whether there is an account with this name.
     pub fn is_account(&self, name: &str) -> bool {
-        !self.is_plain() && self.known.read().records.get(&records::account(name)).is_some()
+        !self.is_plain() && self.records().account(name).is_some()
     }
 
     /// Whether an address may connect.
@@ -519,20 +449,11 @@ impl Access {
         if self.is_plain() || is_localhost(addr) {
             return Ok(());
         }
-        self.known.read().is_welcome(&addr.to_canonical().to_string(), now_ms)
-    }
-
-    /// When the next token ends, in milliseconds since 1970.
-    pub fn next_end(&self, now_ms: i64) -> Option<i64> {
-        self.records()
-            .tokens()
-            .filter_map(|(_, token)| token.expires_ms)
-            .filter(|at_ms| *at_ms > now_ms)
-            .min()
+        self.records().is_welcome(&addr.to_canonical().to_string(), now_ms)
     }
 }
 
-impl Known {
+impl AclCache {
     fn has_accounts(&self) -> bool {
         !self.reserved.is_empty()
     }
@@ -546,7 +467,7 @@ impl Known {
         match login.map(|login| &login.principal) {
             Some(Principal::Operator) => true,
             Some(Principal::Account(id, _)) => {
-                self.records.account(&id.name).is_some_and(|account| account.role == Role::Admin)
+                self.account(&id.name).is_some_and(|account| account.role == Role::Admin)
             }
             _ => false,
         }
@@ -555,15 +476,15 @@ impl Known {
     /// Returns the rules that narrow the rights of the caller's account. A revoked principal has an empty list.
     fn token_of(&self, login: Option<&Login>) -> Option<&[Rule]> {
         let principal = &login?.principal;
-        if self.records.check_current(principal).is_err() {
+        if self.check_current(principal).is_err() {
             return Some(&[]);
         }
-        self.records.token(principal.token()?)?.can.as_deref()
+        self.token(principal.token()?)?.can.as_deref()
     }
 
     fn is_welcome(&self, whom: &str, now_ms: i64) -> Result<(), Refusal> {
-        match self.records.get(&records::ban(whom)) {
-            Some(Entry::Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
+        match self.ban(whom) {
+            Some(Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
                 let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
                 refused(format!("{whom} is banned{reason}"))
             }

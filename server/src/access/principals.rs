@@ -1,30 +1,39 @@
 //! Validity of principals. Logins, open connections and deferred work are all checked here.
 //!
 //! A token records the principal that issued it, and is valid only while that principal is. Revoking a credential
-//! therefore revokes everything derived from it, even a token that another server issued at the same moment.
+//! therefore revokes everything derived from it.
 
-use super::records::{self, Entry, Records, Role, Token};
-use super::{refused, secrets, Access};
+use super::records::{Account, Changes, Role, Token};
+use super::{refused, secrets, Access, AclCache};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::limits::MAX_TOKEN_DEPTH;
+use hubbub_shared::names::fold;
 use hubbub_shared::refusal::Refusal;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-impl Records {
-    /// Returns the id of the account that has this name now.
-    pub fn account_id(&self, name: &str) -> Option<AccountId> {
-        self.account(name).map(|account| account.id())
+/// The cache, with uncommitted changes on top of it if there are any.
+#[derive(Clone, Copy)]
+struct Overlay<'a>(&'a AclCache, Option<&'a Changes>);
+
+impl<'a> Overlay<'a> {
+    fn account(self, name: &str) -> Option<&'a Account> {
+        let changed = self.1.and_then(|changes| changes.accounts.get(&*fold(name)));
+        changed.map_or_else(|| self.0.account(name), Option::as_ref)
     }
 
-    /// Iterates over a principal, the issuer of its token, the issuer of that one's token, and so on.
-    pub fn issuers(&self, principal: &Principal) -> impl Iterator<Item = Principal> + '_ {
-        let issuer = |principal: &Principal| self.token(principal.token()?).map(Token::issuer);
+    fn token(self, id: &str) -> Option<&'a Token> {
+        let changed = self.1.and_then(|changes| changes.tokens.get(id));
+        changed.map_or_else(|| self.0.token(id), Option::as_ref)
+    }
+
+    fn issuers(self, principal: &Principal) -> impl Iterator<Item = Principal> + 'a {
+        let issuer = move |principal: &Principal| self.token(principal.token()?).map(Token::issuer);
         std::iter::successors(Some(principal.clone()), issuer).take(MAX_TOKEN_DEPTH + 1)
     }
 
-    /// Checks that a principal's account and credential still exist. Ignores issuers, bans and expiry.
-    pub fn check_current(&self, principal: &Principal) -> Result<(), Refusal> {
+    fn check_current(self, principal: &Principal) -> Result<(), Refusal> {
         let Principal::Account(id, credential) = principal else { return Ok(()) };
         let Some(account) = self.account(&id.name).filter(|account| account.serial == id.serial) else {
             return refused(format!("the account {} was deleted", id.name));
@@ -40,7 +49,7 @@ impl Records {
     }
 
     /// Checks that neither a principal nor any of its issuers was revoked.
-    fn check_chain(&self, principal: &Principal) -> Result<(), Refusal> {
+    fn check_chain(self, principal: &Principal) -> Result<(), Refusal> {
         self.check_current(principal)?;
 
         let is_revoked = |issuer: Principal| {
@@ -56,14 +65,43 @@ impl Records {
         Ok(())
     }
 
-    fn is_logged_out(&self, principal: &Principal) -> bool {
+    fn is_logged_out(self, principal: &Principal) -> bool {
         principal.token().and_then(|id| self.token(id)).is_some_and(|token| token.logged_out)
     }
+}
 
-    /// Returns the ids of the stored tokens whose account or issuer was revoked.
-    pub fn orphaned_tokens(&self) -> Vec<String> {
-        let orphans = self.tokens().filter(|(id, token)| self.check_chain(&token.principal(id)).is_err());
-        orphans.map(|(id, _)| id.to_owned()).collect()
+impl AclCache {
+    /// Iterates over a principal, the issuer of its token, the issuer of that one's token, and so on.
+    pub fn issuers(&self, principal: &Principal) -> impl Iterator<Item = Principal> + '_ {
+        Overlay(self, None).issuers(principal)
+    }
+
+    /// Checks that a principal's account and credential still exist. Ignores issuers, bans and expiry.
+    pub fn check_current(&self, principal: &Principal) -> Result<(), Refusal> {
+        Overlay(self, None).check_current(principal)
+    }
+
+    /// Adds to `changes` the deletion of every token whose account or issuer they revoke.
+    pub fn revoke_orphans(&self, changes: &mut Changes) {
+        let after = Overlay(self, Some(changes));
+        let owners = changes.tokens.keys().filter_map(|id| Some(self.token(id)?.account.as_str()));
+        let mut accounts: Vec<&str> = changes.accounts.keys().map(String::as_str).chain(owners).collect();
+        let (mut visited, mut ids) =
+            (BTreeSet::new(), BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id)));
+        // A depth-first search from issuers to the owners of their tokens.
+        while let Some(account) = accounts.pop() {
+            if visited.insert(fold(account)) {
+                for (id, token) in self.related_tokens(account) {
+                    ids.insert(id);
+                    accounts.push(&token.account);
+                }
+            }
+        }
+
+        let is_orphan =
+            |id: &&str| after.token(id).is_some_and(|token| after.check_chain(&token.principal(id)).is_err());
+        let orphans: Vec<_> = ids.into_iter().filter(is_orphan).map(|id| (id.to_owned(), None)).collect();
+        changes.tokens.extend(orphans);
     }
 }
 
@@ -84,9 +122,7 @@ impl Access {
         let records = self.records();
         let token =
             records.token(id).filter(|token| secrets::is_same(&token.hash, &hash) && !token.logged_out)?;
-        // The token may spell the name in another case.
-        let account = AccountId { serial: token.serial, ..records.account_id(&token.account)? };
-        Some(self.login(Principal::Account(account, Credential::Token(id.into()))))
+        Some(self.login(token.principal(id)))
     }
 
     /// Returns the hash of an account's password, and the principal that this password authenticates.
@@ -102,7 +138,7 @@ impl Access {
         match stored {
             Some(principal) => principal.clone(),
             None if self.is_plain() => Principal::Anonymous,
-            None if self.records().at_ms(&records::account(sender)).is_none() => Principal::Operator,
+            None if !self.records().was_account(sender) => Principal::Operator,
             None => Principal::Account(AccountId { name: sender.into(), serial: 0 }, Credential::External),
         }
     }
@@ -118,9 +154,9 @@ impl Access {
     /// `not-allowed` after account deletion, a ban, a password change or token revocation, also those of a token's issuer.
     /// Logging out and token expiry are not revocations.
     pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), Refusal> {
-        let known = self.known.read();
-        known.records.check_chain(principal)?;
-        let mut chain = known.records.issuers(principal);
+        let known = self.records();
+        Overlay(&known, None).check_chain(principal)?;
+        let mut chain = known.issuers(principal);
         chain.try_for_each(|issuer| issuer.account().map_or(Ok(()), |id| known.is_welcome(&id.name, now_ms)))
     }
 
@@ -134,19 +170,12 @@ impl Access {
         }
         self.check_not_revoked(&login.principal, now_ms)?;
 
-        if self.records().is_logged_out(&login.principal) {
+        if Overlay(&self.records(), None).is_logged_out(&login.principal) {
             return refused("your token was revoked");
         }
         if self.expiry(&login.principal).is_some_and(|at_ms| at_ms <= now_ms) {
             return refused("your token has expired");
         }
         Ok(())
-    }
-
-    /// Returns the record of a token's use, unless a recent one exists.
-    pub fn note_use(&self, login: &Login, now_ms: i64) -> Option<(String, records::Record)> {
-        let key = records::used(login.principal.token()?);
-        let is_recent = self.records().at_ms(&key).is_some_and(|at_ms| now_ms - at_ms < super::USED_EVERY_MS);
-        (!is_recent).then_some((key, records::Record { at_ms: now_ms, entry: Some(Entry::Used) }))
     }
 }

@@ -3,7 +3,6 @@
 
 use super::hints::Hint;
 use super::tables::{ClientRow, Closed};
-use crate::access::records::Record;
 use crate::services::{Offer, RemoteRequest};
 use hubbub_hub::once::Keys;
 use hubbub_hub::order::End;
@@ -105,8 +104,6 @@ pub enum Row {
     Closed(String, Closed),
     /// A channel exists, with its topic.
     Topic(String, Topic),
-    /// Something that admins have decided.
-    Access(String, Record),
     /// Something that a protocol stores: its key, when it was set, and its text.
     Value(String, i64, Option<String>),
 }
@@ -150,6 +147,8 @@ pub enum Control {
     Committed(Vec<(String, End)>),
     /// The sender has changed something in the database.
     Changed(Vec<Hint>),
+    /// The sender has loaded this version of the ACLs, and re-authorized its clients.
+    AclEnforced(i64),
     /// The sender is about to stop. It closes the link when everything sent has been read.
     Leaving,
 }

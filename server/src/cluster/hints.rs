@@ -14,6 +14,10 @@ use std::sync::{Arc, Weak};
 pub enum Hint {
     /// A queue has new or released jobs.
     Queue(QueueId),
+    /// Accounts, tokens, rules, bans or the server welcome have changed.
+    Acl,
+    /// The account with this name has a new offline message.
+    Inbox(String),
 }
 
 /// Distributes hints to the subscribers on this server and on linked ones.

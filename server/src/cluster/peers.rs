@@ -9,7 +9,6 @@ use super::hints::{Hint, Hints};
 use super::peer::{Copies, Kind, Peer};
 use super::snapshot::Snapshot;
 use super::tables::{ClientRow, Closed, Table};
-use crate::access::records::Record;
 use crate::access::Access;
 use crate::rt;
 use crate::services::{Offer, RemoteServer, Services, ASK_SERVER};
@@ -54,6 +53,8 @@ pub struct Peers {
     cut_off: Mutex<HashSet<Uuid>>,
     /// Notified when a server has been linked, and when others have come or gone.
     pub changed: Event,
+    /// Notified when a server has reported its [`Peer::acl_version`].
+    pub acl_enforced: Event,
     /// The hints of this server and of linked ones.
     pub hints: Arc<Hints>,
 }
@@ -79,6 +80,7 @@ impl Peers {
             directory: Mutex::default(),
             cut_off: Mutex::default(),
             changed: Event::new(),
+            acl_enforced: Event::new(),
             hints: Arc::default(),
         }
     }
@@ -151,9 +153,7 @@ impl Peers {
     fn send_part(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
         let mut own = self.told.lock();
         let mut snapshot = peer.snapshot.lock();
-        let Some(rows) =
-            snapshot.as_mut().and_then(|snapshot| snapshot.next(hub, &self.services, &self.access))
-        else {
+        let Some(rows) = snapshot.as_mut().and_then(|snapshot| snapshot.next(hub, &self.services)) else {
             send(peer, &Control::SnapshotEnd, batch);
             send(peer, &own.heartbeat(self.clock_us(batch.now)), batch);
             let heartbeat = snapshot.take().and_then(|snapshot| snapshot.heartbeat);
@@ -272,13 +272,10 @@ impl Peers {
         }
     }
 
-    /// Admins have decided something, here or on another server.
-    pub fn decided(&self, records: &[(String, Record)], batch: &mut Batch) {
+    /// Reports to all peers that this server enforces a version of the ACLs.
+    pub fn send_acl_version(&self, version: i64, batch: &mut Batch) {
         if self.any() {
-            let _own = self.told.lock();
-            let rows: Vec<Row> =
-                records.iter().map(|(key, record)| Row::Access(key.clone(), record.clone())).collect();
-            self.tell(&rows, batch);
+            self.send_all(&Control::AclEnforced(version), batch);
         }
     }
 
@@ -367,6 +364,10 @@ impl Peers {
             }
             Frame::Control(Control::Changed(hints)) => {
                 hints.iter().for_each(|hint| self.hints.notify_local(hint))
+            }
+            Frame::Control(Control::AclEnforced(version)) => {
+                peer.acl_version.store(version, Ordering::Release);
+                self.acl_enforced.notify(usize::MAX);
             }
             Frame::Control(Control::SnapshotBegin) => {
                 peer.copies.lock().snapshot = Some(HashSet::new());
@@ -462,7 +463,6 @@ impl Peers {
                     announce_closed(hub, &peer.name, &id, &row, Some(&closed), &closed.reason, batch);
                 }
             }
-            Row::Access(key, record) => self.access.take(vec![(key, record)]),
             Row::Value(key, at_ms, text) => hub.values.hear(&key, Value { at_ms, text: text.map(Arc::from) }),
             Row::Topic(channel, topic) => {
                 // Forward the new topic: the server that set it may go before it has told all others.
@@ -510,7 +510,7 @@ impl Own {
             Row::Interest(pattern, share) => self.interest.set(pattern, share.clone()).0,
             Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
             Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
-            Row::Closed(..) | Row::Topic(..) | Row::Access(..) | Row::Value(..) => false,
+            Row::Closed(..) | Row::Topic(..) | Row::Value(..) => false,
         }
     }
 }

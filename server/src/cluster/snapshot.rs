@@ -4,7 +4,6 @@
 
 use super::frame::Row;
 use super::peers::row;
-use crate::access::Access;
 use crate::services::Services;
 use hubbub_hub::{is_servers_own, Client, Hub, Topic};
 use hubbub_shared::names::Pattern;
@@ -28,8 +27,6 @@ pub struct Snapshot {
 }
 
 enum Stage {
-    /// What admins have decided, after this key. It comes first, so that nobody reads what is closed to them.
-    Access(String),
     /// What protocols store, after this key.
     Values(Arc<str>),
     /// Channels after this one, with their topics.
@@ -43,21 +40,15 @@ enum Stage {
 
 impl Default for Snapshot {
     fn default() -> Snapshot {
-        Snapshot { stage: Stage::Access(String::new()), heartbeat: None }
+        Snapshot { stage: Stage::Values("".into()), heartbeat: None }
     }
 }
 
 impl Snapshot {
     /// The next part; `None` at the end. A part may be empty.
-    pub fn next(&mut self, hub: &Hub, services: &Services, access: &Access) -> Option<Vec<Row>> {
+    pub fn next(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
         let mut rows = Vec::new();
         let next = match &mut self.stage {
-            Stage::Access(last) => {
-                let part = access.records().after(last, PART);
-                let next = part.last().map(|(key, _)| Stage::Access(key.clone()));
-                rows.extend(part.into_iter().map(|(key, record)| Row::Access(key, record)));
-                next.unwrap_or_else(|| Stage::Values("".into()))
-            }
             Stage::Values(last) => {
                 let mut bytes = 0;
                 while let Some((key, value)) = hub.values.next("", last) {

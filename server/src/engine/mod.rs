@@ -1,8 +1,12 @@
 //! The typed, asynchronous interface to durable state. Nothing here needs a client connection.
 
+mod acl;
 mod consumer;
+mod inbox;
 
+pub use acl::AclSync;
 pub use consumer::Consumer;
+pub use inbox::Inboxes;
 
 use crate::cluster::hints::{Hint, Hints};
 use crate::net::writer::Writer;

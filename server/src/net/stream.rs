@@ -4,9 +4,9 @@ use crate::rt::Socket;
 use event_listener::Event;
 use hubbub_hub::Stream;
 use rustix::buffer::spare_capacity;
-use std::io::{self, IoSlice, Write};
+use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -15,12 +15,14 @@ pub struct Tcp {
     // Field order matters: the socket must be closed before it is counted as closed.
     socket: Socket,
     _open: Option<OpenSocket>,
+    /// Whether a read or write has failed. The kernel reports a reset only once.
+    has_failed: AtomicBool,
 }
 
 impl Tcp {
     /// Wraps a socket. `open` counts it as open until it is dropped.
     pub fn new(socket: Socket, open: Option<OpenSocket>) -> Tcp {
-        Tcp { socket, _open: open }
+        Tcp { socket, _open: open, has_failed: AtomicBool::new(false) }
     }
 
     /// The first byte that can be read, which stays there; `None` at the end of the stream.
@@ -34,18 +36,26 @@ impl Tcp {
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.get_ref().local_addr()
     }
+
+    fn note_error(&self, error: &io::Error) {
+        if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) {
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Stream for Tcp {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        Ok(rustix::io::read(&self.socket, spare_capacity(buffer))?)
+        let result = rustix::io::read(&self.socket, spare_capacity(buffer));
+        result.map_err(io::Error::from).inspect_err(|error| self.note_error(error))
     }
 
     fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match slices {
+        let result = match slices {
             [one] => self.socket.get_ref().write(one),
             several => self.socket.get_ref().write_vectored(several),
-        }
+        };
+        result.inspect_err(|error| self.note_error(error))
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -58,6 +68,13 @@ impl Stream for Tcp {
 
     fn shutdown(&self, how: Shutdown) {
         let _ = self.socket.get_ref().shutdown(how);
+    }
+
+    fn is_reset(&self) -> bool {
+        if let Ok(Some(error)) = self.socket.get_ref().take_error() {
+            self.note_error(&error);
+        }
+        self.has_failed.load(Ordering::Relaxed)
     }
 
     fn acknowledge(&self) {

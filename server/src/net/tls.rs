@@ -182,6 +182,10 @@ impl Stream for Detecting {
         self.tcp.acknowledge();
     }
 
+    fn is_reset(&self) -> bool {
+        self.tcp.is_reset()
+    }
+
     fn is_encrypted(&self) -> bool {
         self.session().is_some()
     }

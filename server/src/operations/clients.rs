@@ -1,7 +1,8 @@
 //! Commands about clients: names, lists, and messages from one client to another.
 
-use super::context::{ask, done, gather, payload, short_text, Call, Caller, Outcome, Result, Server};
-use super::offline::OfflineMessage;
+use super::access::set_server_welcome;
+use super::context::{ask, ask_then, gather, payload, short_text, Call, Caller, Outcome, Result, Server};
+use super::offline;
 use crate::cluster::lists::{self, row_bytes, LOOK};
 use crate::cluster::questions::{self, Delivered, DirectFrom, Question};
 use crate::cluster::server_manager::as_servers;
@@ -13,7 +14,9 @@ use hubbub_shared::encoding::{Direct, Out, Payload};
 use hubbub_shared::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN};
 use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::{ClientInfo, ConnectedReply, IpReply, MsgReply, NameReply, Reply, TextReply};
+use hubbub_shared::reply::{
+    ClientInfo, ConnectedReply, Done, IpReply, MsgReply, NameReply, Reply, TextReply,
+};
 use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -232,15 +235,11 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     // Accounts are the same on all servers: where somebody was last does not matter.
     let account = to.split('@').next().unwrap_or_default();
     let once = call.server.scoped_key(call.caller, &fold(account), call.command.text("once")?)?;
-    let offline = || {
-        OfflineMessage::new(call.caller, call.server.tenant_of(call.caller), account, payload, once.clone())
-    };
     let is_nowhere = || account == to || is_away(&find(&call, account));
     if is_away(&found) && call.server.access.is_account(account) && is_nowhere() {
-        return offline().commit(call.asker());
+        return offline::store(call.asker(), account, payload, once);
     }
     let Found { name, here, there } = found?;
-    let offline = (!there.is_nobody() && call.server.access.is_account(account)).then(offline);
     let (hub, client) = (&call.server.hub, call.caller.client()?.clone());
     hub.counters.messages_in.add(1);
     client.messages_in.fetch_add(1, Ordering::Relaxed);
@@ -254,22 +253,29 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         let mut nobody = Answers { hub, answers: Vec::new(), missing: Vec::new(), batch: call.batch };
         return sent(here, &mut nobody, &client).map(Outcome::Reply);
     }
+    let (raw, is_json) = (payload.raw().to_owned(), matches!(payload, Payload::Json(_)));
+    let fallback =
+        call.server.access.is_account(account).then(|| (account.to_owned(), raw.clone(), once.clone()));
     let question = Question::Direct(DirectFrom {
         to: name,
         from: from.to_owned(),
         from_id: client.id.to_string(),
         at_ms: call.batch.now.unix_ms,
-        payload: payload.raw().to_owned(),
-        is_json: matches!(payload, Payload::Json(_)),
+        payload: raw,
+        is_json,
         once,
     });
-    let access = call.server.access.clone();
-    ask(call.asker(), &question, there, move |mut from| match (sent(here, &mut from, &client), offline) {
-        // None of the account's connections on other servers receives direct messages.
-        (Err(refusal), Some(offline)) if refusal.code == Code::NotAllowed => {
-            offline.write_behind(&access, from.hub, from.batch.now)
-        }
-        (result, _) => result,
+    let collect = move |mut from: Answers<'_>| sent(here, &mut from, &client);
+    let Some((account, raw, once)) = fallback else { return ask(call.asker(), &question, there, collect) };
+    ask_then(call.asker(), &question, there, collect, move |asker, sent| match sent {
+        // The account's connections on other servers have gone, or none of them receives direct messages.
+        Err(refusal) if matches!(refusal.code, Code::NotAllowed | Code::NoSuchClient) => offline::store(
+            asker,
+            &account,
+            if is_json { Payload::Json(&raw) } else { Payload::Text(&raw) },
+            once,
+        ),
+        sent => sent.map(Outcome::Reply),
     })
 }
 
@@ -286,24 +292,24 @@ fn sent(here: Option<Result<Delivered>>, from: &mut Answers<'_>, client: &Arc<Cl
 }
 
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, .. } = call;
+    let Call { server, command, .. } = call;
     let scope = command.choice("scope", &["me", "server"])?.unwrap_or("me");
     let text = command.text("text")?.map(|t| short_text(&t, "a welcome")).transpose()?;
-    let text = match (scope, text) {
-        ("me", None) => caller.client()?.welcome().unwrap_or_default(),
-        ("me", Some(text)) => {
-            caller.client()?.set_welcome(&text);
-            text
+    let speaks_text = call.caller.speaks_text();
+    let reply = |text: String| {
+        if text.is_empty() && speaks_text {
+            return Reply::Done(Done { said: "no welcome is set".to_owned() });
         }
-        (_, None) => server.welcome.lock().clone(),
-        (_, Some(text)) => {
-            server.access.may_operate(caller.login.as_deref(), "the server's welcome")?;
-            server.welcome.lock().clone_from(&text);
-            text
-        }
+        Reply::Text(TextReply { text })
     };
-    if text.is_empty() && caller.speaks_text() {
-        return done("no welcome is set");
-    }
-    Ok(Outcome::Reply(Reply::Text(TextReply { text })))
+    let text = match (scope, text) {
+        ("me", None) => call.caller.client()?.welcome().unwrap_or_default(),
+        ("me", Some(text)) => {
+            call.caller.client()?.set_welcome(&text);
+            text
+        }
+        (_, None) => server.access.welcome(),
+        (_, Some(text)) => return set_server_welcome(call, text.clone(), reply(text)),
+    };
+    Ok(Outcome::Reply(reply(text)))
 }

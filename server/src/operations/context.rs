@@ -7,7 +7,7 @@ use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::cluster::ServerManager;
-use crate::engine::Engine;
+use crate::engine::{AclSync, Engine, Inboxes};
 use crate::rt;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
@@ -46,15 +46,17 @@ pub struct Server {
     pub(super) token_quota: WindowQuota,
     /// The bytes of dead letters that each read-only account has stored.
     pub(super) dead_letter_quota: Arc<WindowQuota>,
-    /// The commands that have changed the ACLs since connected clients were last re-authorized.
-    pub awaiting_enforcement: Mutex<Vec<Arc<PendingCommand>>>,
+    /// Commits changes to `access`, and follows those of other servers.
+    pub acl: Arc<AclSync>,
+    /// Delivers offline direct messages.
+    pub inboxes: Arc<Inboxes>,
+    /// The owners of consumer groups, and when they became that, in milliseconds since the Unix epoch.
+    pub(super) group_owners: Mutex<std::collections::HashMap<String, (Principal, i64)>>,
     /// The password verifier and login throttle.
     pub passwords: Passwords,
     /// The disk, unless the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
-    /// The text that greets new clients. Operators set it.
-    pub welcome: Mutex<String>,
     /// Notified when a message is scheduled.
     pub scheduled: Arc<Event>,
     /// Notified when a drain is requested.
@@ -80,7 +82,9 @@ impl Server {
             quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES).into(),
-            awaiting_enforcement: Mutex::default(),
+            acl: AclSync::new(cluster.clone()).into(),
+            inboxes: Arc::default(),
+            group_owners: Mutex::default(),
             passwords: Passwords::default(),
             engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
             hub,
@@ -88,7 +92,6 @@ impl Server {
             access: cluster.access.clone(),
             cluster,
             store,
-            welcome: Mutex::default(),
             scheduled: Arc::default(),
             drain_wanted: Event::new(),
             drain: Mutex::default(),
@@ -353,6 +356,35 @@ pub fn ask(
     let within =
         if is_for_database { DISK_DEADLINE } else { question.deadline(asker.server.cluster.peer_timeout) };
     reply_later(asker, &text, to, within, finish)
+}
+
+/// Like [`ask`], for a command that may have more to do: `finish` receives the output of `collect`. The caller's next
+/// command waits.
+pub fn ask_then<T: Send + 'static>(
+    asker: Asker<'_>,
+    question: &Question,
+    to: Asked,
+    collect: impl FnOnce(Answers<'_>) -> T + Send + 'static,
+    finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let Asker { server, caller, id, batch } = asker;
+    let within = question.deadline(server.cluster.peer_timeout);
+    let question = &serde_json::to_string(question).expect("a question serializes to JSON");
+    let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    let collect = Box::new(move |answers: Answers<'_>| {
+        let value = collect(answers);
+        *slot.lock() = Some(value);
+        Ok(Finished::GoesOn)
+    });
+    server.services.ask(&server.hub, NewQuestion { question, to, within, reply_to, finish: collect }, batch);
+
+    let mut finish = Some(finish);
+    Ok(Outcome::Unfinished(Box::new(move |asker| {
+        let value = output.lock().take()?;
+        Some(finish.take()?(asker, value))
+    })))
 }
 
 /// Asks this server's disk alone, and builds the reply from its answer. Call it only if there is a database.

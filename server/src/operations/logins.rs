@@ -142,8 +142,8 @@ impl Server {
 
     fn accept(&self, client: &Arc<Client>, login: Login, batch: &mut Batch) -> Result<()> {
         self.access.standing(&login, None, batch.now.unix_ms)?;
-        if let Some(used) = self.access.note_use(&login, batch.now.unix_ms) {
-            self.access.take(vec![used]);
+        if let Some(id) = login.principal.token() {
+            self.acl.note_use(id, batch.now.unix_ms);
         }
         let (previous, principal) = (client.principal(), login.principal.clone());
         self.assign(client, Some(&login), batch.now.instant)?;
@@ -156,7 +156,7 @@ impl Server {
             self.assign_name(client, default_name(&principal), batch);
         }
         self.reauthorize(client, batch);
-        self.deliver_offline_messages(client, batch);
+        self.inboxes.deliver_to(client);
         Ok(())
     }
 }

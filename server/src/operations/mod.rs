@@ -2,6 +2,7 @@
 //! comes through here.
 
 mod access;
+mod acl_change;
 mod admission;
 mod channels;
 mod clients;

@@ -5,7 +5,6 @@
 
 use super::context::{in_parts, Asker, Call, Caller, Outcome, Result, Server};
 use crate::access::digest;
-use crate::access::records::{self, Entry};
 use crate::cluster::lists;
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo};
@@ -103,7 +102,7 @@ impl Server {
         let ((pattern, group), login) = (key, caller.login.as_deref());
         let exists = hub.queues.with(key, |_| ()).is_some();
         // The record of an owner may arrive before its group, and outlives a group that has expired.
-        let claimed_ms = access.records().at_ms(&records::group(group, pattern.as_str()));
+        let claimed_ms = self.group_owners.lock().get(&format!("{group}/{pattern}")).map(|(_, at_ms)| *at_ms);
         let is_recent =
             claimed_ms.is_some_and(|at_ms| batch.now.unix_ms - at_ms < QUEUE_LIVES.as_millis() as i64);
         let owner = self.group_owner(pattern, group).filter(|_| exists || is_recent);
@@ -127,8 +126,7 @@ impl Server {
         }
 
         hub.queues.open(&hub.channels, key, since_ms, batch)?;
-        let record = (records::group(group, pattern.as_str()), Some(Entry::GroupOwner(owner)));
-        access.apply(vec![record], batch.now.unix_ms);
+        self.group_owners.lock().insert(format!("{group}/{pattern}"), (owner, batch.now.unix_ms));
         Ok(())
     }
 
@@ -164,11 +162,8 @@ impl Server {
 
     /// Returns the owner of a group, unless it has none or the account was deleted.
     fn group_owner(&self, pattern: &Pattern, group: &str) -> Option<Principal> {
-        let records = self.access.records();
-        match records.get(&records::group(group, pattern.as_str()))? {
-            Entry::GroupOwner(owner) if records.check_current(owner).is_ok() => Some(owner.clone()),
-            _ => None,
-        }
+        let (owner, _) = self.group_owners.lock().get(&format!("{group}/{pattern}"))?.clone();
+        self.access.records().check_current(&owner).is_ok().then_some(owner)
     }
 
     /// Returns the owner of a group, if it may not write to the group's channels.

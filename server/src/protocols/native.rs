@@ -146,7 +146,7 @@ impl Session {
                 "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the commands"
             );
             self.notice(&line, server, batch);
-            let welcome = server.welcome.lock().clone();
+            let welcome = server.access.welcome();
             self.notice(&welcome, server, batch);
         }
     }
@@ -179,7 +179,7 @@ impl Session {
             Ok(Next::Go(outcome)) => {
                 self.ongoing.settle(&self.client, command.id, outcome, server, batch);
                 if command.verb.op == Op::Hello {
-                    let welcome = server.welcome.lock().clone();
+                    let welcome = server.access.welcome();
                     self.notice(&welcome, server, batch);
                 }
             }

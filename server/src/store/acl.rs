@@ -1,60 +1,424 @@
-//! Loads the access records: all of them, or none. A skipped record could be a deny rule or a ban.
+//! The access control tables: accounts, tokens, rules, bans and the server welcome.
+//!
+//! Every transaction that changes them holds the hub's lock, and appends the keys that it changed to `acl_change`. A cache
+//! is updated by reading these rows again. If the log does not continue from the cache's version, because the server was
+//! away for long or a backup was restored, all rows are read. A damaged row fails the whole read: skipping it could lose
+//! a deny rule or a ban.
 
-use super::{policy, values};
-use crate::access::records::{Entry, Record};
-use crate::access::{Access, DELIVERED_MS};
-use hubbub_hub::Now;
-use hubbub_shared::access::Subject;
-use hubbub_store::{Database, Error, Kind, Reader};
+use crate::access::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
+use crate::access::{Access, AclCache};
+use hubbub_shared::names::fold;
+use hubbub_store::repository::{inbox, lock_hub, queue};
+use hubbub_store::{Database, Error, Kind, Param, Reader, Row, Sql, ToParam};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Returns whether a key belongs to an account, a rule or a ban.
-pub fn is_acl_key(key: &str) -> bool {
-    ["account/", "rule/", "ban/"].iter().any(|prefix| key.starts_with(prefix))
+/// The number of changes that the log retains. A guess at what a busy hub does while a server is cut off for minutes.
+const LOG_LENGTH: i64 = 1_000;
+/// The most rows that an update reads by key, and applies under the cache's lock. A guess at a few milliseconds.
+const MAX_KEYS: usize = 2_500;
+
+/// The keys of changed rows.
+#[derive(Default, Serialize, Deserialize)]
+struct Keys {
+    accounts: BTreeSet<String>,
+    tokens: BTreeSet<String>,
+    rules: BTreeSet<(String, String)>,
+    bans: BTreeSet<String>,
 }
 
-/// Returns whether the database has an account, a rule or a ban, or the tombstone of one.
-pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
-    let mut found = false;
-    database.reader()?.access(&mut |key, _, _| found |= is_acl_key(key))?;
-    Ok(found)
-}
-
-/// Loads the access records. Fails with [`Kind::Damaged`] if any of them is invalid.
-pub fn restore_access(reader: &dyn Reader, access: &Access) -> Result<(), Error> {
-    let expired_before_ms = Now::read().unix_ms - DELIVERED_MS;
-    let (mut records, mut invalid) = (Vec::new(), None);
-    reader.access(&mut |key, at_ms, entry| {
-        let is_expired_tombstone = entry.is_none() && key.starts_with("inbox/") && at_ms < expired_before_ms;
-        if is_expired_tombstone || key.starts_with(values::PREFIX) || key.starts_with(policy::PREFIX) {
-            return;
-        }
-        match entry.map(serde_json::from_str::<Entry>).transpose() {
-            Ok(entry) if entry.as_ref().is_none_or(|entry| matches_key(entry, key)) => {
-                records.push((key.to_owned(), Record { at_ms, entry }));
-            }
-            _ => invalid = Some(key.to_owned()),
-        }
-    })?;
-
-    if let Some(key) = invalid {
-        let message = format!(
-            "the row {key:?} of the table access is damaged, or from a newer version: correct or delete it with SQL"
-        );
-        return Err(Error { kind: Kind::Damaged, message });
+impl Keys {
+    fn len(&self) -> usize {
+        self.accounts.len() + self.tokens.len() + self.rules.len() + self.bans.len()
     }
-    access.restore(records);
+}
+
+/// Returns whether the database ever had an account, a rule or a ban, including those that are not imported yet.
+pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
+        WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%') AND coalesce(entry, '?') NOT IN ('', '-'))";
+    database.reader()?.query_one(select, &[])?.get(0)
+}
+
+/// Fills the cache at startup. Fails with [`Kind::Damaged`] if any row is invalid.
+pub fn restore(reader: &mut dyn Reader, access: &Access) -> Result<(), Error> {
+    reader.snapshot(&mut |sql| reload(sql, access))
+}
+
+/// Updates the cache if the database has changed. Updates of one cache must not overlap.
+pub fn refresh(reader: &mut dyn Reader, access: &Access) -> Result<(), Error> {
+    if version(reader)? == access.records().version() {
+        return Ok(());
+    }
+    reader.snapshot(&mut |sql| catch_up(sql, access))
+}
+
+/// Excludes all other changes until the transaction ends, and updates the cache, which then equals the tables.
+///
+/// The transaction must not have written to them.
+pub fn lock(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
+    lock_hub(sql)?;
+    catch_up(sql, access)
+}
+
+/// Reads all rows. Returns them with whether the database ever had an account, a rule or a ban.
+pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
+    let mut rows = read(sql, None)?;
+    // The hub stays closed even if only the rules of an account are left.
+    for who in
+        rows.rules.keys().map(|(who, _)| who).chain(rows.accounts.keys()).filter(|who| *who != EVERYONE)
+    {
+        rows.names.entry(who.clone()).or_default();
+    }
+
+    let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
+    let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
+    if flag(1)? && rows.names.is_empty() {
+        return Err(Error::new(Kind::Damaged, "the database has lost its accounts"));
+    }
+    Ok((AclCache::new(version(sql)?, rows), flag(0)?))
+}
+
+/// Writes changes under the hub's lock, and returns the new version. `cache` must equal the tables.
+///
+/// Deleting an account also deletes its inbox and the jobs that it owns.
+pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Version, Error> {
+    write_accounts(sql, cache, changes)?;
+    write_tokens(sql, &changes.tokens)?;
+    write_rules_and_bans(sql, changes)?;
+    if changes.has_acl() || changes.welcome.is_some() {
+        write_state(sql, changes.has_acl(), !changes.names.is_empty(), changes.welcome.as_deref())?;
+    }
+    supersede_imported(sql, changes)?;
+
+    let keys = Keys {
+        accounts: changes.accounts.keys().chain(changes.names.keys()).cloned().collect(),
+        tokens: changes.tokens.keys().cloned().collect(),
+        rules: changes.rules.keys().map(|(who, subject)| (who.clone(), subject.to_string())).collect(),
+        bans: changes.bans.keys().cloned().collect(),
+    };
+    let keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
+    let version = Version { number: cache.version().number + 1, nonce: fastrand::i64(..) };
+    let insert = "INSERT INTO acl_change (version, nonce, keys) VALUES ($1, $2, $3)";
+    sql.execute(insert, &[&version.number, &version.nonce, &keys])?;
+    sql.execute("DELETE FROM acl_change WHERE version <= $1", &[&(version.number - LOG_LENGTH)])?;
+    Ok(version)
+}
+
+/// Records that the database has had access control, or an account, and sets the welcome. Flags are never cleared.
+pub fn write_state(sql: &mut dyn Sql, acl: bool, account: bool, welcome: Option<&str>) -> Result<(), Error> {
+    let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome) VALUES (1, $1, $2, coalesce($3, ''))
+        ON CONFLICT (id) DO UPDATE SET had_acl = acl_state.had_acl OR excluded.had_acl,
+            had_account = acl_state.had_account OR excluded.had_account, welcome = coalesce($3, acl_state.welcome)";
+    sql.execute(upsert, &[&acl, &account, &welcome]).map(drop)
+}
+
+/// Records when tokens were used, in milliseconds since the Unix epoch. Caches do not hold these times.
+pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let rows: Vec<_> = uses.iter().map(|(id, at_ms)| vec![id.to_param(), at_ms.to_param()]).collect();
+    sql.execute_many("UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2", &rows)
+        .map(drop)
+}
+
+/// Returns when the tokens of one account or of all were last used, by id.
+pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
+    let rows = match account {
+        Some(name) => {
+            sql.query("SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0", &[&&*fold(name)])?
+        }
+        None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
+    };
+    rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+}
+
+/// Returns the error for a row that cannot be decoded.
+pub fn damaged(table: &str, key: &str) -> Error {
+    let message = format!(
+        "the row {key:?} of the table {table} is damaged, or from a newer version: correct or delete it with SQL"
+    );
+    Error::new(Kind::Damaged, message)
+}
+
+fn version(sql: &mut dyn Sql) -> Result<Version, Error> {
+    let latest = sql.query_opt("SELECT version, nonce FROM acl_change ORDER BY version DESC LIMIT 1", &[])?;
+    latest.as_ref().map_or(Ok(Version::default()), decode_version)
+}
+
+fn decode_version(row: &Row) -> Result<Version, Error> {
+    Ok(Version { number: row.get(0)?, nonce: row.get(1)? })
+}
+
+fn reload(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
+    load(sql).map(|(cache, has_acl)| access.replace(cache, has_acl))
+}
+
+fn catch_up(sql: &mut dyn Sql, access: &Access) -> Result<(), Error> {
+    let (cached, latest) = (access.records().version(), version(sql)?);
+    if cached == latest {
+        return Ok(());
+    }
+    match changed_keys(sql, cached)? {
+        Some(keys) => read(sql, Some(keys)).map(|changes| access.apply(latest, changes)),
+        None => reload(sql, access),
+    }
+}
+
+/// Returns the keys that have changed since a version, unless they are unknown or too many.
+fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<Keys>, Error> {
+    let select = "SELECT version, nonce, keys FROM acl_change WHERE version >= $1 ORDER BY version";
+    let log = sql.query(select, &[&since.number])?;
+    if log.first().map(decode_version).transpose()? != Some(since) {
+        return Ok(None);
+    }
+
+    let mut all = Keys::default();
+    for row in &log[1..] {
+        let Some(keys) = row.get::<Option<&str>>(2)?.and_then(|json| from_json::<Keys>(json).ok()) else {
+            return Ok(None);
+        };
+        all.accounts.extend(keys.accounts);
+        all.tokens.extend(keys.tokens);
+        all.rules.extend(keys.rules);
+        all.bans.extend(keys.bans);
+    }
+    Ok((all.len() <= MAX_KEYS).then_some(all))
+}
+
+/// Reads the rows with these keys, of which the missing ones become deletions, or else all rows.
+fn read(sql: &mut dyn Sql, keys: Option<Keys>) -> Result<Changes, Error> {
+    /// Selects and decodes rows whose first column is their key.
+    macro_rules! rows {
+        ($table:literal, $select:literal, $column:literal, $keys:expr, $decode:expr) => {{
+            let rows = match keys.as_ref().map($keys) {
+                None => sql.query($select, &[])?,
+                Some(keys) if Vec::<String>::is_empty(&keys) => Vec::new(),
+                Some(keys) => sql.query(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?,
+            };
+            let decode = |row: Row| {
+                let key: String = row.get(0).map_err(|_| damaged($table, "?"))?;
+                let value = $decode(&row).map_err(|_: Error| damaged($table, &key))?;
+                Ok((key, value))
+            };
+            rows.into_iter().map(decode).collect::<Result<Vec<_>, Error>>()?
+        }};
+    }
+    let list = |keys: &BTreeSet<String>| keys.iter().cloned().collect();
+
+    let mut changes = Changes::default();
+    if let Some(keys) = &keys {
+        changes.accounts.extend(keys.accounts.iter().map(|key| (key.clone(), None)));
+        changes.tokens.extend(keys.tokens.iter().map(|key| (key.clone(), None)));
+        changes.bans.extend(keys.bans.iter().map(|key| (key.clone(), None)));
+        for (who, subject) in &keys.rules {
+            changes
+                .rules
+                .insert((who.clone(), subject.parse().map_err(|_| damaged("acl_change", who))?), None);
+        }
+    }
+
+    changes.names.extend(rows!(
+        "account_name",
+        "SELECT key, deleted_ms FROM account_name",
+        "key",
+        |keys| list(&keys.accounts),
+        |row: &Row| row.get::<Option<i64>>(1)
+    ));
+    changes.accounts.extend(rows!(
+        "account",
+        "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms FROM account",
+        "key",
+        |keys| list(&keys.accounts),
+        |row| decode_account(row).map(Some)
+    ));
+    changes.tokens.extend(rows!(
+        "token",
+        "SELECT id, name, serial, hash, label, expires_ms, can, issued_by, logged_out, token.created_ms
+        FROM token JOIN account ON key = token.account",
+        "id",
+        |keys| list(&keys.tokens),
+        |row| decode_token(row).map(Some)
+    ));
+    changes.bans.extend(rows!(
+        "ban",
+        "SELECT whom, until_ms, reason FROM ban",
+        "whom",
+        |keys| list(&keys.bans),
+        |row: &Row| Ok(Some(Ban { until_ms: row.get(1)?, reason: row.get(2)? }))
+    ));
+    let rules = rows!(
+        "acl_rule",
+        "SELECT who, subject, access FROM acl_rule",
+        "who",
+        |keys| keys.rules.iter().map(|(who, _)| who.clone()).collect(),
+        |row: &Row| Ok((row.get::<String>(1)?, row.get::<String>(2)?))
+    );
+    for (who, (subject, access)) in rules {
+        let (Ok(parsed), Ok(access)) = (subject.parse(), access.parse()) else {
+            return Err(damaged("acl_rule", &format!("{who}/{subject}")));
+        };
+        let key = (who, parsed);
+        if keys.is_none() || changes.rules.contains_key(&key) {
+            changes.rules.insert(key, Some(access));
+        }
+    }
+    changes.welcome =
+        sql.query_opt("SELECT welcome FROM acl_state", &[])?.map(|row| row.get(0)).transpose()?;
+    Ok(changes)
+}
+
+fn decode_account(row: &Row) -> Result<Account, Error> {
+    let role = match row.get::<&str>(3)? {
+        "user" => Role::User,
+        "admin" => Role::Admin,
+        other => return Err(Error::new(Kind::Damaged, other)),
+    };
+    Ok(Account {
+        name: row.get(1)?,
+        serial: row.get::<i64>(2)? as u64,
+        role,
+        password: row.get(4)?,
+        password_version: row.get::<i64>(5)? as u64,
+        name_reused_ms: row.get(6)?,
+        created_ms: row.get(7)?,
+    })
+}
+
+fn decode_token(row: &Row) -> Result<Token, Error> {
+    Ok(Token {
+        account: row.get(1)?,
+        serial: row.get::<i64>(2)? as u64,
+        hash: row.get(3)?,
+        label: row.get(4)?,
+        expires_ms: row.get(5)?,
+        can: row.get::<Option<&str>>(6)?.map(from_json).transpose()?,
+        issued_by: row.get::<Option<&str>>(7)?.map(from_json).transpose()?,
+        logged_out: row.get(8)?,
+        created_ms: row.get(9)?,
+    })
+}
+
+fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<(), Error> {
+    let upsert = "INSERT INTO account_name (key, deleted_ms) VALUES ($1, $2)
+        ON CONFLICT (key) DO UPDATE SET deleted_ms = excluded.deleted_ms";
+    execute_all(
+        sql,
+        upsert,
+        changes.names.iter().map(|(key, at_ms)| vec![key.to_param(), at_ms.to_param()]),
+    )?;
+
+    for key in deleted(&changes.accounts) {
+        let Some(account) = cache.account(key) else { continue };
+        queue::delete_by_owner(sql, &account.password_principal().namespace())?;
+        inbox::delete(sql, key)?;
+        sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
+    }
+
+    let upsert =
+        "INSERT INTO account (key, name, serial, role, password, password_version, name_reused_ms, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT (key) DO UPDATE
+        SET role = excluded.role, password = excluded.password, password_version = excluded.password_version";
+    let rows = present(&changes.accounts).map(|(key, account)| {
+        vec![
+            key.to_param(),
+            account.name.to_param(),
+            Param::Int(account.serial as i64),
+            Param::Text(account.role.as_str()),
+            account.password.to_param(),
+            Param::Int(account.password_version as i64),
+            account.name_reused_ms.to_param(),
+            account.created_ms.to_param(),
+        ]
+    });
+    execute_all(sql, upsert, rows)
+}
+
+fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {
+    execute_all(sql, "DELETE FROM token WHERE id = $1", deleted(tokens).map(|id| vec![id.to_param()]))?;
+
+    let upsert =
+        "INSERT INTO token (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+        ON CONFLICT (id) DO UPDATE SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
+    let encoded: Vec<_> = present(tokens)
+        .map(|(_, it)| (fold(&it.account), it.can.as_ref().map(to_json), it.issued_by.as_ref().map(to_json)))
+        .collect();
+    let rows = present(tokens).zip(&encoded).map(|((id, token), (account, can, issued_by))| {
+        vec![
+            id.to_param(),
+            Param::Text(account),
+            token.hash.to_param(),
+            token.label.to_param(),
+            token.expires_ms.to_param(),
+            can.to_param(),
+            issued_by.to_param(),
+            token.logged_out.to_param(),
+            token.created_ms.to_param(),
+        ]
+    });
+    execute_all(sql, upsert, rows)
+}
+
+fn write_rules_and_bans(sql: &mut dyn Sql, Changes { rules, bans, .. }: &Changes) -> Result<(), Error> {
+    let old: Vec<_> = deleted(rules).map(|(who, subject)| [who.clone(), subject.to_string()]).collect();
+    let delete = "DELETE FROM acl_rule WHERE who = $1 AND subject = $2";
+    execute_all(sql, delete, old.iter().map(|row| row.iter().map(String::to_param).collect()))?;
+
+    let new: Vec<_> = present(rules)
+        .map(|((who, subject), it)| [who.clone(), subject.to_string(), it.to_string()])
+        .collect();
+    let upsert = "INSERT INTO acl_rule (who, subject, access, account)
+        VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
+        ON CONFLICT (who, subject) DO UPDATE SET access = excluded.access";
+    execute_all(sql, upsert, new.iter().map(|row| row.iter().map(String::to_param).collect()))?;
+
+    execute_all(sql, "DELETE FROM ban WHERE whom = $1", deleted(bans).map(|whom| vec![whom.to_param()]))?;
+    let upsert = "INSERT INTO ban (whom, until_ms, reason, account)
+        VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
+        ON CONFLICT (whom) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
+    let rows =
+        present(bans).map(|(whom, it)| vec![whom.to_param(), it.until_ms.to_param(), it.reason.to_param()]);
+    execute_all(sql, upsert, rows)
+}
+
+/// Marks the imported rows that these changes supersede, so that `hubbubd migrate` cannot bring back their old values.
+fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
+    let accounts = changes.accounts.iter().map(|(name, row)| (format!("account/{name}"), row.is_some()));
+    let tokens = changes.tokens.iter().map(|(id, row)| (format!("token/{id}"), row.is_some()));
+    let rules = changes.rules.iter().map(|((who, what), row)| (format!("rule/{who}/{what}"), row.is_some()));
+    let bans = changes.bans.iter().map(|(whom, row)| (format!("ban/{whom}"), row.is_some()));
+    let keys: Vec<_> = accounts.chain(tokens).chain(rules).chain(bans).collect();
+
+    let rows =
+        keys.iter().map(|(key, exists)| vec![key.to_param(), Param::Text(if *exists { "" } else { "-" })]);
+    execute_all(sql, "UPDATE access SET entry = $2, at_ms = now_ms() WHERE key = $1 AND entry = ''", rows)
+}
+
+fn execute_all<'a>(
+    sql: &mut dyn Sql,
+    statement: &'static str,
+    rows: impl Iterator<Item = Vec<Param<'a>>>,
+) -> Result<(), Error> {
+    let rows: Vec<_> = rows.collect();
+    if !rows.is_empty() {
+        sql.execute_many(statement, &rows)?;
+    }
     Ok(())
 }
 
-/// Returns whether an entry takes effect under a key.
-fn matches_key(entry: &Entry, key: &str) -> bool {
-    match entry {
-        Entry::Account { .. } => key.starts_with("account/"),
-        Entry::Ban { .. } => key.starts_with("ban/"),
-        Entry::Rule(_) => {
-            let rule = key.strip_prefix("rule/").and_then(|rest| rest.split_once('/'));
-            rule.is_some_and(|(_, subject)| subject.parse::<Subject>().is_ok())
-        }
-        _ => !is_acl_key(key),
-    }
+fn present<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = (&K, &T)> {
+    rows.iter().filter_map(|(key, row)| Some((key, row.as_ref()?)))
+}
+
+fn deleted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = &K> {
+    rows.iter().filter(|(_, row)| row.is_none()).map(|(key, _)| key)
+}
+
+fn to_json<T: Serialize>(value: &T) -> String {
+    serde_json::to_string(value).expect("rules, principals and keys serialize to JSON")
+}
+
+fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
+    serde_json::from_str(json).map_err(|error| Error::new(Kind::Damaged, error.to_string()))
 }

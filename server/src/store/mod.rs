@@ -4,7 +4,7 @@
 //! The writer commits what was submitted together, and only then says so ([`Job::finish`]). In between, it saves the
 //! channels that have changed ([`saver`]).
 
-mod acl;
+pub mod acl;
 mod archive;
 mod health;
 mod policy;
@@ -12,7 +12,7 @@ mod saver;
 mod transact;
 mod values;
 
-pub use acl::{has_acl, is_acl_key, restore_access};
+pub use acl::has_acl;
 pub use archive::{message, OnDisk};
 pub use policy::RetentionPolicy;
 pub use saver::{as_stored, save_channel};

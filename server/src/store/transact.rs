@@ -21,7 +21,20 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, work)
+        self.submit(Durability::Disk, work, |_| false)
+    }
+
+    /// Like [`Store::transact`], for a change to access control. `writes_acl` is [`Job::writes_acl`] for its result.
+    pub fn transact_acl<T, W>(
+        &self,
+        work: W,
+        writes_acl: fn(&T) -> bool,
+    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Disk, work, writes_acl)
     }
 
     /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
@@ -30,7 +43,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Soon, work)
+        self.submit(Durability::Soon, work, |_| false)
     }
 
     /// Runs `work` on the reader thread, which serves tenants round-robin. It sees every transaction that has completed.
@@ -66,13 +79,14 @@ impl Store {
         &self,
         durability: Durability,
         work: W,
+        writes_acl: fn(&T) -> bool,
     ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        self.write(Box::new(Transact { work, durability, output: None, sender }));
+        self.write(Box::new(Transact { work, durability, writes_acl, output: None, sender }));
         received(receiver)
     }
 }
@@ -86,6 +100,7 @@ async fn received<T>(receiver: oneshot::Receiver<Result<T, Refusal>>) -> Result<
 struct Transact<T, W> {
     work: W,
     durability: Durability,
+    writes_acl: fn(&T) -> bool,
     output: Option<T>,
     sender: oneshot::Sender<Result<T, Refusal>>,
 }
@@ -97,6 +112,10 @@ impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> Job for
 
     fn durability(&self) -> Durability {
         self.durability
+    }
+
+    fn writes_acl(&self) -> bool {
+        self.output.as_ref().is_some_and(self.writes_acl)
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {

@@ -10,6 +10,11 @@ use std::path::{Path, PathBuf};
 /// Returns whether the file in a directory has accounts, rules or bans in the format of earlier versions. Does not change it.
 pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
     let mut reader = SqliteReader::open(directory)?;
+    if reader.query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'acl_state'", &[])?.is_some()
+        && reader.query_opt("SELECT 1 FROM acl_state WHERE had_acl", &[])?.is_some()
+    {
+        return Ok(true);
+    }
     if reader.query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'access'", &[])?.is_none() {
         return Ok(false);
     }

@@ -2,6 +2,7 @@
 //!
 //! Each importer removes the rows that it converts, keeps their ids, and merges them with existing data.
 
+mod access;
 mod files;
 
 pub use files::{adopt_default_directories, file_has_acl, unmerged_directories};
@@ -12,6 +13,7 @@ type Importer = fn(&mut dyn Transaction) -> Result<(), Error>;
 
 /// The importers, in the order in which they run.
 const IMPORTERS: &[Importer] = &[
+    access::import,
     // Append here.
 ];
 

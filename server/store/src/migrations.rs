@@ -7,12 +7,22 @@
 /// The migrations that both databases share.
 pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/002_queue.sql"),
+    include_str!("../migrations/003_access.sql"),
     // Append here.
 ];
 
 /// The tables with durable state that [`SHARED`] creates, parents first. [`crate::copy`] copies them.
 #[allow(dead_code)]
 pub(crate) const TABLES: &[&str] = &[
-    "queue", "job",
+    "queue",
+    "job",
+    "account_name",
+    "account",
+    "token",
+    "acl_rule",
+    "ban",
+    "acl_state",
+    "acl_change",
+    "inbox",
     // Append here.
 ];

@@ -224,6 +224,4 @@ pub trait Watch: Send {
     fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error>;
     /// What a commit survives right now.
     fn promise(&mut self) -> Result<Promise, Error>;
-    /// Returns whether an account was ever created.
-    fn has_accounts(&mut self) -> Result<bool, Error>;
 }

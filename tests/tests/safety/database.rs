@@ -10,7 +10,8 @@ use std::path::Path;
 
 on_every_store!(
     an_invalid_access_record_stops_the_start,
-    an_emptied_access_table_stops_the_start,
+    a_damaged_row_stops_the_start,
+    emptied_access_tables_stop_the_start,
     disabling_the_database_does_not_bypass_accounts,
     tombstones_do_not_displace_rules,
     the_rule_of_a_lost_account_keeps_the_hub_closed,
@@ -186,16 +187,36 @@ fn an_invalid_access_record_stops_the_start(disk: &Disk) {
     assert_closed(&disk.hub().start(), &token);
 }
 
-fn an_emptied_access_table_stops_the_start(disk: &Disk) {
+fn a_damaged_row_stops_the_start(disk: &Disk) {
+    let token = create_closed_hub(disk);
+    for (table, column, bad, good) in [
+        ("acl_rule", "access", "'nome'", "'none'"),
+        ("acl_rule", "subject", "'h..r'", "'>'"),
+        ("account", "role", "'admim'", "'admin'"),
+        ("token", "can", "'[\"raed=x\"]'", "NULL"),
+    ] {
+        disk.sql(&format!("UPDATE {table} SET {column} = {bad}"));
+        assert_refused(|| disk.hub(), &format!("of the table {table} is damaged"));
+        disk.sql(&format!("UPDATE {table} SET {column} = {good}"));
+    }
+    assert_closed(&disk.hub().start(), &token);
+}
+
+fn emptied_access_tables_stop_the_start(disk: &Disk) {
     create_closed_hub(disk);
-    disk.sql("DELETE FROM access");
+    for table in ["token", "acl_rule", "account", "account_name"] {
+        disk.sql(&format!("DELETE FROM {table}"));
+    }
+    assert_refused(|| disk.hub(), "lost its accounts");
+    disk.sql("DELETE FROM acl_state");
     assert_refused(|| disk.hub(), "lost its accounts");
 }
 
 fn the_rule_of_a_lost_account_keeps_the_hub_closed(disk: &Disk) {
     create_closed_hub(disk);
-    disk.sql("DELETE FROM access WHERE key LIKE 'account/%'");
-    disk.sql("UPDATE access SET key = 'rule/ann/hr' WHERE key = 'rule/everyone/>'");
+    disk.sql("DELETE FROM account");
+    disk.sql("DELETE FROM account_name");
+    disk.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
     assert_eq!(disk.hub().start().client(Encoding::Json).ask("subscribe ops").code(), "not-allowed");
 }
 
@@ -211,8 +232,6 @@ fn tombstones_do_not_displace_rules(disk: &Disk) {
         "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
          INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
     );
-    // PostgreSQL returns updated rows last.
-    disk.sql("UPDATE access SET at_ms = at_ms WHERE entry IS NOT NULL");
     assert_closed(&disk.hub().start(), &token);
 }
 

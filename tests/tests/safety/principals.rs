@@ -246,7 +246,7 @@ fn a_start_finishes_the_cleanup_of_a_ban() {
     hub.terminate();
     hub.wait_end();
     // This is the state after a crash that follows the commit of the ban.
-    disk.sql(r#"INSERT INTO access VALUES ('ban/eve', 1, '{"Ban":{"until_ms":null,"reason":""}}')"#);
+    disk.sql("INSERT INTO ban VALUES ('eve', NULL, '', 'eve')");
 
     let hub = disk.hub().start();
     let mut operator = hub.operator();

@@ -60,11 +60,6 @@ impl Watch for PostgresWatch {
         Ok(())
     }
 
-    fn has_accounts(&mut self) -> Result<bool, Error> {
-        let select = "SELECT EXISTS (SELECT FROM hubbub.access WHERE key LIKE 'account/%')";
-        Ok(self.connection()?.one(select, &[])?.get(0))
-    }
-
     fn promise(&mut self) -> Result<Promise, Error> {
         // Without the role pg_monitor, the states are null. A commit waits for the right replica all the same.
         let select = "SELECT current_setting('synchronous_standby_names') <> '',

@@ -1,5 +1,6 @@
 //! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
 
+pub mod inbox;
 pub mod peers;
 pub mod queue;
 

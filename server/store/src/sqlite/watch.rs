@@ -28,8 +28,4 @@ impl Watch for SqliteReader {
     fn promise(&mut self) -> Result<Promise, Error> {
         Ok(Promise::LocalFile)
     }
-
-    fn has_accounts(&mut self) -> Result<bool, Error> {
-        self.query_one("SELECT EXISTS (SELECT * FROM access WHERE key GLOB 'account/*')", &[])?.get(0)
-    }
 }

@@ -1,0 +1,176 @@
+//! Commits changes to access control, and keeps this server's cache in step with the database.
+
+use super::{Engine, POLL_INTERVAL};
+use crate::access::records::Changes;
+use crate::access::Access;
+use crate::cluster::hints::Hint;
+use crate::cluster::ServerManager;
+use crate::rt;
+use crate::store::acl;
+use futures::channel::oneshot;
+use futures::future::select;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::Now;
+use hubbub_shared::refusal::{Code, Refusal};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a change waits for the earlier changes of this server. A guess: the database is down after that.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait for linked servers to enforce a change, or for the times of token use. A guess: two polls.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+/// A server stores the use of a token once in this time, in milliseconds.
+const USE_INTERVAL_MS: i64 = 60_000;
+
+/// Connects a server's [`Access`] with the database.
+pub struct AclSync {
+    cluster: Arc<ServerManager>,
+    /// Held while the cache is updated, and from the start of a change until the cache has it.
+    update: rt::Mutex<()>,
+    /// The changes that wait until connected clients are re-authorized.
+    awaiting_enforcement: Mutex<Vec<oneshot::Sender<()>>>,
+    uses: Mutex<TokenUses>,
+}
+
+/// The times at which tokens were used on this server, in milliseconds since the Unix epoch.
+#[derive(Default)]
+struct TokenUses {
+    recent: HashMap<String, i64>,
+    unsaved: Vec<(String, i64)>,
+}
+
+impl AclSync {
+    /// Creates it for the cache of `cluster`. [`AclSync::follow`] starts the updates.
+    pub fn new(cluster: Arc<ServerManager>) -> AclSync {
+        AclSync {
+            cluster,
+            update: rt::Mutex::new(()),
+            awaiting_enforcement: Mutex::default(),
+            uses: Mutex::default(),
+        }
+    }
+
+    /// Commits the changes that `plan` returns, together with the deletion of the tokens that they revoke.
+    ///
+    /// `plan` runs on the writer thread, possibly more than once, while the cache equals the database and no other server
+    /// can change it. `committed` runs just before the cache is updated. The future completes when this server has
+    /// re-authorized its clients, and linked servers have done so or timed out. It must not be cancelled.
+    ///
+    /// # Errors
+    /// The refusal of `plan`, or `storage`.
+    pub async fn commit(
+        &self,
+        engine: &Engine,
+        mut plan: impl FnMut(&Access) -> Result<Changes, Refusal> + Send + 'static,
+        committed: impl FnOnce(&Changes),
+    ) -> Result<(), Refusal> {
+        let busy =
+            || Refusal::new(Code::Storage, "the database does not accept changes right now; try again later");
+        let guard = rt::before(Instant::now() + QUEUE_TIMEOUT, self.update.lock()).await.ok_or_else(busy)?;
+
+        let access = self.cluster.access.clone();
+        let transaction = engine.store.transact_acl(
+            move |sql| {
+                acl::lock(sql, &access)?;
+                let mut changes = match plan(&access) {
+                    Ok(changes) => changes,
+                    Err(refusal) => return Ok(Err(refusal)),
+                };
+                let cache = access.records();
+                cache.revoke_orphans(&mut changes);
+                Ok(Ok((acl::write(sql, &cache, &changes)?, changes)))
+            },
+            |output| output.as_ref().is_ok_and(|(_, changes)| changes.has_acl() || changes.revokes_token()),
+        );
+        let (version, changes) = transaction.await??;
+        committed(&changes);
+        self.cluster.access.apply(version, changes);
+        drop(guard);
+
+        engine.hints.announce(Hint::Acl);
+        self.enforced_here().await;
+        let timeout = self.cluster.peer_timeout.min(SYNC_TIMEOUT);
+        rt::before(Instant::now() + timeout, self.enforced_by_peers(version.number)).await;
+        Ok(())
+    }
+
+    /// Updates the cache after each hint and poll, and saves the use of tokens. Never returns.
+    pub async fn follow(self: Arc<Self>, engine: Engine) {
+        let hints = engine.hints.subscribe(|hint| *hint == Hint::Acl);
+        let mut is_failing = false;
+        loop {
+            let next_poll = Instant::now() + POLL_INTERVAL;
+            let guard = self.update.lock().await;
+            let access = self.cluster.access.clone();
+            let refreshed =
+                engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access))).await;
+            drop(guard);
+
+            let error = refreshed.ok().and_then(Result::err);
+            if let Some(error) = error.as_ref().filter(|_| !is_failing) {
+                log::warn!("cannot read accounts and rules, so the cached ones stay in force: {error}");
+            }
+            is_failing = error.is_some();
+            self.save_uses(&engine);
+            rt::before(next_poll, hints.next()).await;
+        }
+    }
+
+    /// Takes the changes that wait for re-authorization. Dropping the result lets them continue.
+    pub fn take_awaiting(&self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.awaiting_enforcement.lock())
+    }
+
+    /// Records that a token was used, unless its previous use was recent.
+    pub fn note_use(&self, id: &str, now_ms: i64) {
+        let mut uses = self.uses.lock();
+        if !uses.recent.contains_key(id) {
+            uses.recent.insert(id.to_owned(), now_ms);
+            uses.unsaved.push((id.to_owned(), now_ms));
+        }
+    }
+
+    /// Queues the unsaved uses of tokens for the database writer. They are lost if that fails.
+    pub fn save_uses(&self, engine: &Engine) {
+        let (mut uses, now_ms) = (self.uses.lock(), Now::read().unix_ms);
+        uses.recent.retain(|_, at_ms| (now_ms - *at_ms).abs() < USE_INTERVAL_MS);
+        let unsaved = std::mem::take(&mut uses.unsaved);
+        if !unsaved.is_empty() {
+            drop(engine.store.transact_relaxed(move |sql| acl::save_token_uses(sql, &unsaved)));
+        }
+    }
+
+    /// Returns when the tokens of one account or of all were last used, by id. While the database is unavailable, only the
+    /// recent uses on this server are known.
+    pub async fn uses(&self, engine: &Engine, tenant: u64, account: Option<String>) -> HashMap<String, i64> {
+        let stored = engine.store.query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
+        let stored = rt::before(Instant::now() + SYNC_TIMEOUT, stored).await;
+        let mut uses = stored.and_then(Result::ok).unwrap_or_default();
+        for (id, at_ms) in &self.uses.lock().recent {
+            let latest = uses.entry(id.clone()).or_default();
+            *latest = (*latest).max(*at_ms);
+        }
+        uses
+    }
+
+    async fn enforced_here(&self) {
+        let (sender, receiver) = oneshot::channel();
+        self.awaiting_enforcement.lock().push(sender);
+        self.cluster.access.changed.notify(usize::MAX);
+        let _ = receiver.await;
+    }
+
+    async fn enforced_by_peers(&self, version: i64) {
+        let peers = &self.cluster.peers;
+        loop {
+            let progress = select(peers.acl_enforced.listen(), peers.changed.listen());
+            if peers.all().iter().all(|peer| peer.acl_version.load(Ordering::Acquire) >= version) {
+                return;
+            }
+            progress.await;
+        }
+    }
+}

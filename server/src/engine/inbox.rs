@@ -1,0 +1,215 @@
+//! Delivers offline direct messages from an account's inbox to one of its connections.
+//!
+//! The protocol has no acknowledgement for direct messages, so TCP stands in for it: a client that closes its socket
+//! before it has read everything resets the connection. A message is deleted once it was written, and the connection has
+//! lasted for [`CONFIRMATION`] or ended without a reset. Until then it is leased, so no other connection receives it.
+
+use super::{Engine, POLL_INTERVAL};
+use crate::cluster::hints::Hint;
+use crate::net::writer::Writer;
+use crate::rt;
+use event_listener::Event;
+use futures::future::{select, Either};
+use hubbub_hub::{AccountId, Batch, Client, Now, Stamp};
+use hubbub_shared::encoding::{Direct, Payload};
+use hubbub_shared::names::fold;
+use hubbub_shared::refusal::Refusal;
+use hubbub_store::repository::inbox::{self, Message};
+use hubbub_store::repository::queue::{self, Claim, Job, Lease};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// How long a connection must outlast the write of a message. A guess: a client that works has read it by then.
+const CONFIRMATION: Duration = Duration::from_secs(5);
+/// How long after a write the reset of a closed connection may arrive. A guess at a slow round trip.
+const ROUND_TRIP: Duration = Duration::from_millis(500);
+/// How long messages stay hidden if their server crashes. It covers a renewal and a confirmation, with time to spare.
+const LEASE: Duration = Duration::from_secs(15);
+/// How often a connection with unconfirmed messages is checked. A guess.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause after the database has failed. A guess.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// The most messages of one claim. A guess at a millisecond of encoding.
+const BATCH: usize = 100;
+
+/// The connections whose inboxes have not been found empty since they logged in.
+#[derive(Default)]
+pub struct Inboxes {
+    /// The connections of each account that has a delivery task, or is about to get one, in the order of their logins.
+    readers: Mutex<HashMap<AccountId, Readers>>,
+    /// The accounts that need a task.
+    new: Mutex<Vec<AccountId>>,
+    added: Event,
+}
+
+#[derive(Default)]
+struct Readers {
+    clients: Vec<Weak<Client>>,
+    /// Whether the inbox must be read again, because a login or a hint came after the last read began.
+    is_stale: bool,
+}
+
+impl Inboxes {
+    /// Schedules the delivery of the offline messages of a client's account, if the client receives direct messages.
+    pub fn deliver_to(&self, client: &Arc<Client>) {
+        let principal = client.principal();
+        let Some(account) = principal.account().filter(|_| client.takes_direct()) else { return };
+
+        let mut readers = self.readers.lock();
+        let readers = readers.entry(account.clone()).or_insert_with(|| {
+            self.new.lock().push(account.clone());
+            self.added.notify(1);
+            Readers::default()
+        });
+        let reader = Arc::downgrade(client);
+        readers.clients.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&reader));
+        readers.clients.push(reader);
+        readers.is_stale = true;
+    }
+
+    /// Starts a delivery task for each account that needs one. Never returns.
+    pub async fn run(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
+        let hints = engine.hints.subscribe(|hint| matches!(hint, Hint::Inbox(_)));
+        loop {
+            let added = self.added.listen();
+            for account in std::mem::take(&mut *self.new.lock()) {
+                rt::spawn(self.clone().drain(account, engine.clone(), writer.clone()));
+            }
+
+            // The recipient may have logged in while its message was being committed.
+            if let Either::Left((hints, _)) = select(pin!(hints.next()), added).await {
+                for hint in hints {
+                    let Hint::Inbox(name) = hint else { continue };
+                    if let Some(client) = writer.hub.clients.find(&name).iter().find(|it| it.takes_direct()) {
+                        self.deliver_to(client);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Delivers until the inbox is empty or the account has no connection here.
+    async fn drain(self: Arc<Self>, account: AccountId, engine: Engine, writer: Arc<Writer>) {
+        let mut is_empty = false;
+        while let Some(client) = self.next_reader(&account, is_empty) {
+            let claimed = claim(&engine, &account, &client).await;
+            is_empty = matches!(claimed, Ok(None));
+            let pause = match claimed {
+                Ok(None) => continue,
+                Ok(Some(jobs)) if !jobs.is_empty() => {
+                    send(&engine, &writer, &account, client, jobs).await;
+                    continue;
+                }
+                // The connection that has leased them may still fail.
+                Ok(Some(_)) => POLL_INTERVAL,
+                Err(_) => RETRY_DELAY,
+            };
+            drop(client);
+            rt::sleep(pause).await;
+        }
+    }
+
+    /// Returns the account's latest connection, or ends its task.
+    fn next_reader(&self, account: &AccountId, is_empty: bool) -> Option<Arc<Client>> {
+        let clients = {
+            let mut all = self.readers.lock();
+            let readers = all.get_mut(account)?;
+            if !std::mem::take(&mut readers.is_stale) && is_empty {
+                all.remove(account);
+                return None;
+            }
+            readers.clients.clone()
+        };
+        let reader = clients.iter().rev().filter_map(Weak::upgrade).find(|client| is_reader(client, account));
+        reader.or_else(|| self.next_reader(account, true))
+    }
+}
+
+fn is_reader(client: &Client, account: &AccountId) -> bool {
+    client.outbox.is_open() && client.takes_direct() && client.principal().account() == Some(account)
+}
+
+/// Leases as many messages as fit into the client's outbox. Returns `None` if the inbox is empty.
+async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<Option<Vec<Job>>, Refusal> {
+    let (name, serial) = (fold(&account.name), account.serial);
+    let next_due = engine.store.query(client.tenant().id, move |sql| {
+        let Some(id) = inbox::find(sql, &name, serial)? else { return Ok(None) };
+        Ok(queue::next_due(sql, id)?.map(|delay| (id, delay)))
+    });
+    let Some((id, delay)) = next_due.await? else { return Ok(None) };
+    if !delay.is_zero() {
+        return Ok(Some(Vec::new()));
+    }
+
+    // JSON escapes take up to six bytes each.
+    let claim = Claim { jobs: BATCH, bytes: client.outbox.room() / 6, lease: LEASE };
+    engine.store.transact_relaxed(move |sql| queue::claim(sql, id, claim)).await.map(Some)
+}
+
+/// Writes messages to a client, and leaves their confirmation to another task.
+async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc<Client>, jobs: Vec<Job>) {
+    let (hub, mut batch) = (&writer.hub, Batch::new(Now::read()));
+    let is_queued = is_reader(&client, account)
+        && jobs.iter().all(|job| match Message::decode(job) {
+            Ok(Message { from, at_ms, payload, is_json }) => {
+                let payload = if is_json { Payload::Json(&payload) } else { Payload::Text(&payload) };
+                let at = Stamp::of(at_ms);
+                let direct = Direct { from: &from, origin: &hub.origin, at: at.as_str(), payload };
+                hub.direct(&client, direct, &mut batch).is_ok()
+            }
+            Err(error) => {
+                log::error!(account = &*account.name; "discarding an offline message: {error}");
+                true
+            }
+        });
+    writer.finish(batch).await;
+
+    let leases: Vec<Lease> = jobs.iter().map(|job| job.lease).collect();
+    if is_queued && is_written(engine, &client, &leases).await {
+        rt::spawn(confirm(engine.clone(), client, leases));
+    } else {
+        // If this fails, the leases expire.
+        let _ = engine.store.transact_relaxed(move |sql| queue::release(sql, &leases)).await;
+    }
+}
+
+/// Waits until the client's outbox is empty, and returns whether all of it was written.
+async fn is_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
+    let mut renewed = Instant::now();
+    while client.outbox.queued() > 0 {
+        if renewed.elapsed() > LEASE / 3 {
+            let leases = leases.to_vec();
+            drop(engine.store.transact_relaxed(move |sql| queue::extend(sql, &leases, LEASE)));
+            renewed = Instant::now();
+        }
+        rt::sleep(CHECK_INTERVAL).await;
+    }
+    !client.outbox.has_discarded()
+}
+
+/// Deletes written messages, or returns them to the inbox if the connection is reset.
+async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
+    let written = Instant::now();
+    let is_reset = loop {
+        let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
+        if is_reset || written.elapsed() >= if client.outbox.is_open() { CONFIRMATION } else { ROUND_TRIP } {
+            break is_reset;
+        }
+        rt::sleep(CHECK_INTERVAL).await;
+    };
+
+    // The client keeps its socket open, so a server that stops waits for the first attempt.
+    let mut client = Some(client);
+    let complete = if is_reset { queue::release } else { queue::ack };
+    loop {
+        let leases = leases.clone();
+        if engine.store.transact_relaxed(move |sql| complete(sql, &leases)).await.is_ok() {
+            return;
+        }
+        drop(client.take());
+        rt::sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,242 @@
+//! Imports accounts, tokens, rules, bans and offline direct messages from the table `access`.
+//!
+//! A row's `entry` is JSON, or `NULL` for a deletion. Imported rows stay, with `entry` set to `''`, or to `'-'` for a
+//! deletion, so that `hubbubd migrate` can merge further files without undoing a deletion.
+
+use crate::access::records::{Account, Ban, Changes, Token, EVERYONE};
+use crate::access::AclCache;
+use crate::store::acl;
+use hubbub_shared::access::{Access, Subject};
+use hubbub_shared::names::fold;
+use hubbub_store::repository::{inbox, queue};
+use hubbub_store::{Error, Row, Sql, Transaction};
+use serde::Deserialize;
+
+/// Rows per query. PostgreSQL ends a transaction that is idle while too many are decoded.
+const PAGE: usize = 5_000;
+
+/// Selects the rows to import. The excluded prefixes have their own importers.
+macro_rules! pending {
+    () => {
+        " WHERE (entry IS NULL OR entry NOT IN ('', '-'))
+            AND key NOT LIKE 'value/%' AND key NOT LIKE 'policy/%' AND key NOT LIKE 'group/%'"
+    };
+}
+
+/// The JSON in `entry`.
+#[derive(Deserialize)]
+enum Entry {
+    Account(Account),
+    Token(Token),
+    Used,
+    Rule(Access),
+    Message {
+        from: String,
+        /// The id of the sender's tenant.
+        #[serde(default)]
+        sender: String,
+        payload: String,
+        is_json: bool,
+    },
+    Ban(Ban),
+}
+
+/// A row whose entry matches its key. `None` is a deletion.
+enum Record {
+    Account(String, Option<Account>),
+    Token(String, Option<Token>),
+    Used(String),
+    Rule(String, Subject, Option<Access>),
+    Ban(String, Option<Ban>),
+    Message { account: String, id: String, message: Option<(u64, inbox::Message)> },
+    Ignored,
+}
+
+/// Imports all pending rows, or fails with `Damaged` if one is invalid.
+pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
+    let records = read_pending(sql)?;
+    if records.is_empty() {
+        return Ok(());
+    }
+
+    // A rule or ban that was deleted again still shows that the hub had access control.
+    if records.iter().any(|(_, record)| matches!(record, Record::Rule(..) | Record::Ban(..))) {
+        acl::write_state(sql, true, false, None)?;
+    }
+
+    // Each step is planned against the result of the previous one.
+    let (mut cache, _) = acl::load(sql)?;
+    for plan in [account_deletions, accounts, dependents] {
+        let mut changes = plan(&records, &cache);
+        cache.revoke_orphans(&mut changes);
+        let version = acl::write(sql, &cache, &changes)?;
+        cache.apply(version, changes);
+    }
+    import_uses_and_messages(sql, &records, &cache)?;
+
+    let update =
+        concat!("UPDATE access SET entry = CASE WHEN entry IS NULL THEN '-' ELSE '' END", pending!());
+    sql.execute(update, &[]).map(drop)
+}
+
+/// Returns the pending rows with their times, oldest first.
+fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
+    let select =
+        concat!("SELECT key, at_ms, entry FROM access", pending!(), " AND key > $1 ORDER BY key LIMIT $2");
+    let (mut records, mut after) = (Vec::new(), String::new());
+    loop {
+        let rows = sql.query(select, &[&after, &PAGE])?;
+        let Some(last) = rows.last() else { break };
+        after = last.get(0)?;
+        for row in &rows {
+            records.push(decode(row)?);
+        }
+    }
+    records.sort_by_key(|(at_ms, _)| *at_ms);
+    Ok(records)
+}
+
+fn decode(row: &Row) -> Result<(i64, Record), Error> {
+    let (key, at_ms, entry): (&str, i64, Option<&str>) = (row.get(0)?, row.get(1)?, row.get(2)?);
+    let decode = || {
+        let entry = entry.map(serde_json::from_str::<Entry>).transpose().ok()?;
+        let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
+        let (name, pair) = (rest.to_owned(), rest.split_once('/'));
+        let rule = pair.and_then(|(who, subject)| Some((who.to_owned(), subject.parse().ok()?)));
+        let message = |message| {
+            pair.map(|(account, id)| Record::Message {
+                account: account.to_owned(),
+                id: id.to_owned(),
+                message,
+            })
+        };
+        Some(match (kind, entry, rule) {
+            ("account", Some(Entry::Account(account)), _) if *fold(&account.name) == name => {
+                Record::Account(name, Some(account))
+            }
+            ("account", None, _) => Record::Account(name, None),
+            ("token", Some(Entry::Token(token)), _) => {
+                Record::Token(name, Some(Token { created_ms: at_ms, ..token }))
+            }
+            ("token", None, _) => Record::Token(name, None),
+            ("used", Some(Entry::Used), _) => Record::Used(name),
+            ("rule", Some(Entry::Rule(access)), Some((who, subject))) => {
+                Record::Rule(who, subject, Some(access))
+            }
+            ("rule", None, Some((who, subject))) => Record::Rule(who, subject, None),
+            ("ban", Some(Entry::Ban(ban)), _) => Record::Ban(name, Some(ban)),
+            ("ban", None, _) => Record::Ban(name, None),
+            ("inbox", Some(Entry::Message { from, sender, payload, is_json }), _) => message(Some((
+                sender.parse().unwrap_or(0),
+                inbox::Message { from, at_ms, payload, is_json },
+            )))?,
+            ("inbox", None, _) => message(None)?,
+            (_, None, _) => Record::Ignored,
+            _ => return None,
+        })
+    };
+    Ok((at_ms, decode().ok_or_else(|| acl::damaged("access", key))?))
+}
+
+/// Returns the account with this name, unless it was created after the record of `at_ms`.
+fn account_at<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Account> {
+    cache.account(name).filter(|account| account.created_ms < at_ms)
+}
+
+/// Deletes the accounts that a record deletes, or replaces with another account of the same name.
+fn account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+    let mut changes = Changes::default();
+    for (at_ms, record) in records {
+        let Record::Account(name, new) = record else { continue };
+        match (account_at(cache, name, *at_ms), new) {
+            (Some(old), Some(new)) if old.serial == new.serial => {}
+            (Some(_), _) => cache.delete_account(name, *at_ms, &mut changes),
+            (None, None) if cache.account(name).is_none() => {
+                changes.names.insert(name.clone(), cache.deleted_ms(name).max(Some(*at_ms)));
+            }
+            (None, _) => {}
+        }
+    }
+    changes
+}
+
+fn accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+    let mut changes = Changes::default();
+    for (at_ms, record) in records {
+        match record {
+            Record::Account(name, Some(new)) => {
+                let is_current = match cache.account(name) {
+                    Some(old) => old.serial == new.serial,
+                    None => cache.deleted_ms(name).is_none_or(|deleted_ms| deleted_ms <= *at_ms),
+                };
+                if is_current {
+                    let created_ms = new.name_reused_ms.unwrap_or(0);
+                    changes.names.insert(name.clone(), cache.deleted_ms(name).max(new.name_reused_ms));
+                    changes.accounts.insert(name.clone(), Some(Account { created_ms, ..new.clone() }));
+                }
+            }
+            // The hub stays closed even if only the rules of an account are left.
+            Record::Rule(who, ..) if who != EVERYONE && !cache.was_account(who) => {
+                changes.names.entry(who.clone()).or_default();
+            }
+            _ => {}
+        }
+    }
+    changes
+}
+
+/// Plans the tokens, rules and bans. An import never undoes a logout, or replaces a deny rule with an allow rule.
+fn dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+    let mut changes = Changes::default();
+    for (at_ms, record) in records {
+        match record {
+            Record::Token(id, None) if cache.token(id).is_some() => {
+                changes.tokens.insert(id.clone(), None);
+            }
+            Record::Token(id, Some(token)) => {
+                let Some(account) = cache.account(&token.account).filter(|it| it.serial == token.serial)
+                else {
+                    continue;
+                };
+                let logged_out = token.logged_out || cache.token(id).is_some_and(|old| old.logged_out);
+                let token = Token { account: account.name.clone(), logged_out, ..token.clone() };
+                changes.tokens.insert(id.clone(), Some(token));
+            }
+            Record::Rule(who, subject, access) => {
+                let has_owner = who == EVERYONE || account_at(cache, who, *at_ms).is_some();
+                if has_owner && (access.is_none() || cache.rule(who, subject) != Some(Access::None)) {
+                    changes.rules.insert((who.clone(), subject.clone()), *access);
+                }
+            }
+            Record::Ban(whom, None) if cache.ban(whom).is_none() => {}
+            Record::Ban(whom, ban) if cache.account(whom).is_none_or(|it| it.created_ms < *at_ms) => {
+                changes.bans.insert(whom.clone(), ban.clone());
+            }
+            _ => {}
+        }
+    }
+    changes
+}
+
+fn import_uses_and_messages(
+    sql: &mut dyn Sql,
+    records: &[(i64, Record)],
+    cache: &AclCache,
+) -> Result<(), Error> {
+    let mut uses = Vec::new();
+    for (at_ms, record) in records {
+        match record {
+            Record::Used(id) => uses.push((id.clone(), *at_ms)),
+            Record::Message { account, id, message } => {
+                let Some(Account { serial, .. }) = account_at(cache, account, *at_ms) else { continue };
+                let Some(queue) = inbox::open(sql, account, *serial)? else { continue };
+                match message {
+                    Some((sender, message)) => inbox::push(sql, queue, *sender, Some(id), message)?,
+                    None => drop(queue::cancel(sql, queue, id)?),
+                }
+            }
+            _ => {}
+        }
+    }
+    acl::save_token_uses(sql, &uses)
+}

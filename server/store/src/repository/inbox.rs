@@ -1,0 +1,125 @@
+//! Offline direct messages: one durable queue per account, whose jobs are charged to their senders.
+//!
+//! Accounts are identified by their case-folded names.
+
+use super::queue::{self, NewJob, QueueId};
+use crate::{Error, Kind, Sql};
+use serde_json::{json, Value};
+
+/// A direct message that waits for its recipient.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    /// The sender's display name.
+    pub from: String,
+    /// When it was sent, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    /// The payload.
+    pub payload: String,
+    /// Whether the payload is JSON.
+    pub is_json: bool,
+}
+
+impl Message {
+    /// Decodes a job of an inbox. Fails with [`Kind::Damaged`] if it is not a message.
+    pub fn decode(job: &queue::Job) -> Result<Message, Error> {
+        let decode = || {
+            let metadata: Value = serde_json::from_str(&job.metadata).ok()?;
+            Some(Message {
+                from: metadata["from"].as_str()?.to_owned(),
+                at_ms: metadata["at_ms"].as_i64()?,
+                payload: String::from_utf8(job.payload.clone()).ok()?,
+                is_json: metadata["is_json"].as_bool()?,
+            })
+        };
+        decode().ok_or_else(|| Error::new(Kind::Damaged, format!("job {} is not a message", job.lease.job)))
+    }
+}
+
+/// The stored messages, in total and for one sender and one recipient.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Usage {
+    /// The number of all messages.
+    pub messages: usize,
+    /// The bytes of their payloads.
+    pub bytes: usize,
+    /// The number of messages from the sender.
+    pub sender_messages: usize,
+    /// The bytes of their payloads.
+    pub sender_bytes: usize,
+    /// The number of messages to the recipient.
+    pub recipient_messages: usize,
+    /// The number of messages from the sender to the recipient.
+    pub conversation_messages: usize,
+}
+
+/// Returns the queue of the account with this name and serial number, if it ever had a message.
+pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
+    let select = "SELECT queue FROM inbox JOIN account ON key = inbox.account WHERE key = $1 AND serial = $2";
+    sql.query_opt(select, &[&account, &(serial as i64)])?.map(|row| row.get(0)).transpose()
+}
+
+/// Returns the queue of the account with this name and serial number, and creates it if necessary. `None` if there is no
+/// such account. Call [`super::lock_hub`] first.
+pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
+    if let Some(id) = find(sql, account, serial)? {
+        return Ok(Some(id));
+    }
+    let select = "SELECT key FROM account WHERE key = $1 AND serial = $2";
+    if sql.query_opt(select, &[&account, &(serial as i64)])?.is_none() {
+        return Ok(None);
+    }
+
+    let id = queue::open(sql, &format!("inbox/{account}"))?;
+    sql.execute("INSERT INTO inbox (account, queue) VALUES ($1, $2)", &[&account, &id])?;
+    Ok(Some(id))
+}
+
+/// Stores a message from the tenant `sender`. It replaces one with the same key.
+pub fn push(
+    sql: &mut dyn Sql,
+    inbox: QueueId,
+    sender: u64,
+    key: Option<&str>,
+    Message { from, at_ms, payload, is_json }: &Message,
+) -> Result<(), Error> {
+    let metadata = &json!({"from": from, "at_ms": at_ms, "is_json": is_json}).to_string();
+    let owner = owner(sender);
+    let job = NewJob { key, owner: Some(&owner), metadata, payload: payload.as_bytes(), ..NewJob::default() };
+    queue::enqueue(sql, inbox, &[job])
+}
+
+/// Measures all inboxes. The cost is linear in the number of messages.
+pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<Usage, Error> {
+    // `CROSS JOIN` keeps SQLite from scanning the jobs of other queues.
+    let select = "SELECT owner = $1, inbox.queue = $2, count(*), CAST(sum(length(payload)) AS BIGINT)
+        FROM inbox CROSS JOIN job WHERE job.queue = inbox.queue GROUP BY 1, 2";
+    let mut usage = Usage::default();
+    for row in sql.query(select, &[&owner(sender), &inbox])? {
+        let (is_sender, is_recipient): (bool, bool) = (row.get(0)?, row.get(1)?);
+        let (messages, bytes): (usize, usize) = (row.get(2)?, row.get(3)?);
+        usage.messages += messages;
+        usage.bytes += bytes;
+        if is_sender {
+            usage.sender_messages += messages;
+            usage.sender_bytes += bytes;
+        }
+        if is_recipient {
+            usage.recipient_messages += messages;
+        }
+        if is_sender && is_recipient {
+            usage.conversation_messages += messages;
+        }
+    }
+    Ok(usage)
+}
+
+/// Deletes an account's inbox with its messages.
+pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
+    sql.execute("DELETE FROM queue WHERE id IN (SELECT queue FROM inbox WHERE account = $1)", &[&account])
+        .map(drop)
+}
+
+/// Not the namespace of the sender's account: its messages outlive it.
+fn owner(sender: u64) -> String {
+    format!("$sender/{sender}")
+}
