@@ -19,6 +19,7 @@ use crate::protocols::Protocols;
 use crate::queues;
 use crate::reload::Reload;
 use crate::rt;
+use crate::scheduler;
 use crate::start::{self, Opened, Started};
 use crate::store::{self, OnDisk, Store};
 use crate::supervisor;
@@ -43,12 +44,8 @@ use std::time::{Duration, Instant};
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// How long the links have at least to send what waits on them. A guess: some round trips.
 const LEAVING: Duration = Duration::from_secs(1);
-/// How long the server waits at most before it looks for scheduled messages that are due. A guess: somebody may set the
-/// clock, or the machine may sleep.
+/// The longest wait for a time of the wall clock. A guess: somebody may set the clock, or the machine may sleep.
 const LOOK_AT_CLOCK: Duration = Duration::from_secs(60);
-/// How long a server that starts waits for its subscribers before it publishes what was due meanwhile. A guess: clients
-/// reconnect within seconds.
-const RECONNECTING: Duration = Duration::from_secs(5);
 /// The delay before retrying dead letters that could not be committed. A guess.
 const DEAD_LETTER_RETRY: Duration = Duration::from_secs(1);
 
@@ -147,8 +144,6 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
                     .await
                     .context("cannot start a thread")?;
             }
-            let is_due = |due_ms| due_ms < Now::read().unix_ms + RECONNECTING.as_millis() as i64;
-            let is_overdue = hub.schedules.lock().next_due().is_some_and(is_due);
             tell_ready(
                 &config,
                 &serving,
@@ -158,8 +153,9 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
             )?;
             systemd::tell(&[NotifyState::Ready]);
             rt::spawn(systemd::keep_told(writer.hub.clone()));
-            let first = if is_overdue { RECONNECTING } else { Duration::ZERO };
-            rt::spawn(publish_scheduled(server.clone(), writer.clone(), first));
+            let draining = server.clone();
+            let stop = async move { drain_wanted(&draining).await };
+            rt::spawn(scheduler::publish_due(server.clone(), writer.clone(), stop));
             join_all(ports.map(accept)).await;
             Ok(())
         });
@@ -448,14 +444,14 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
     loop {
         let changed = server.access.changed.listen();
         let mut batch = Batch::new(Now::read());
-        let awaiting = server.acl.take_awaiting();
+        let awaiting = Arc::new(server.acl.take_awaiting());
         let version = server.access.records().version();
         let now_ms = batch.now.unix_ms;
         let has_ended = next_end.is_some_and(|at_ms| at_ms <= now_ms);
         next_end = server.access.records().next_expiry(now_ms);
         if has_ended || stamp != Some(server.access.stamp(None)) {
             stamp = Some(server.access.stamp(None));
-            server.revoke_schedules(now_ms);
+            rt::spawn(scheduler::delete_revoked(server.clone(), awaiting.clone()));
             for client in server.hub.clients.all() {
                 server.enforce(&client, &mut batch);
                 writer.pace(&mut batch).await;
@@ -516,32 +512,6 @@ async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
                 }
             }
         }
-    }
-}
-
-/// Publishes what was scheduled, when its time comes, until the server drains: the rest waits for its next start. Begins
-/// after a while.
-async fn publish_scheduled(server: Arc<Server>, writer: Arc<Writer>, begins_in: Duration) {
-    rt::sleep(begins_in).await;
-    while !server.hub.is_draining() {
-        let sooner = server.scheduled.listen();
-        let mut batch = Batch::new(Now::read());
-        let now = batch.now;
-        let pause = server.publish_due(&mut batch);
-        let is_long = batch.is_long();
-        writer.finish(batch).await;
-        if !pause.is_zero() {
-            rt::sleep(pause).await;
-        }
-        if is_long {
-            rt::turn_of_long_work().await;
-            continue;
-        }
-        let next = server.hub.schedules.lock().next_due();
-        let left = next.map_or(LOOK_AT_CLOCK, |due_ms| {
-            Duration::from_millis(u64::try_from(due_ms - now.unix_ms).unwrap_or_default())
-        });
-        rt::before(now.instant + left.min(LOOK_AT_CLOCK), sooner).await;
     }
 }
 

@@ -21,6 +21,7 @@ pub mod queues;
 pub mod reload;
 pub mod retention;
 mod rt;
+mod scheduler;
 pub mod services;
 mod start;
 pub mod store;

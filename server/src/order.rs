@@ -144,7 +144,7 @@ impl Watcher {
             return self.watch.wait(most);
         }
         let (done, taking) = mpsc::channel();
-        self.store.write(Box::new(Incoming::new(channels, self.access.clone(), done)));
+        self.store.write(Box::new(Incoming::new(channels, done)));
         self.taking = Some(taking);
         Ok(())
     }

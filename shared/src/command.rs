@@ -187,11 +187,13 @@ verbs! {
         [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Person);
     History "history" [] "CHANNEL [N]" "show a channel's last messages; with after=WHEN, the first ones after a message's id, a time or an age"
         [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)] Read(Channel);
-    Schedule "schedule" [] "CHANNEL WHEN TEXT…"
+    Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
         "publish a message later; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m"
-        [req("channel", Word), req("at", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel);
+        [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data), opt("headers", JsonOnly),
+         opt("reply", JsonOnly)] Write(Channel);
     Schedules "schedules" ["list schedules"] "[PATTERN]" "list the messages that are to be published later" [opt("match", Word)] Something;
-    Cancel "cancel" [] "SCHEDULE_ID" "cancel a message that was to be published later" [req("schedule_id", Word)] Something;
+    Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]" "cancel a message that was to be published later, by its id or your key"
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] Something;
     Request "request" ["call"] "SERVICE TEXT…" "ask a service, and receive its answer"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly), opt("once", JsonOnly),
          opt("repeat", JsonOnly)] Write(Service);

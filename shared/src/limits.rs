@@ -118,8 +118,9 @@ pub const MAX_ONCE_ANSWERS: usize = 16 << 20;
 pub const MAX_REQUESTS_LEFT: u64 = 16 << 20;
 /// How far ahead a message may be scheduled. A guess: a year; over it: `bad-argument`.
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
-/// Bytes of messages that a server keeps to publish later, where each counts 256 more; over it: `too-many`. A guess:
-/// 200,000 short ones.
+/// Bytes of the key of a schedule; over it: `bad-argument`. The length of ntfy's sequence ids.
+pub const MAX_SCHEDULE_KEY: usize = 64;
+/// Bytes of all schedules of the hub, where each counts about 450 more; over it: `too-many`. A guess: 130,000 short ones.
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// Bytes of the schedules of one account or anonymous address; over it: `too-many`. A guess: an eighth of all.
 pub const MAX_SCHEDULED_PER_TENANT: usize = 8 << 20;

@@ -352,6 +352,9 @@ pub struct ScheduleReply {
 pub struct ScheduleInfo {
     /// Cancels it.
     pub id: MessageId,
+    /// The key with which its sender can replace or cancel it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// When it will be published, UTC with milliseconds.
     pub at: String,
     /// The channel.
@@ -368,7 +371,7 @@ pub struct ScheduleInfo {
     pub reply: Option<String>,
     /// When it was scheduled, UTC with milliseconds.
     pub created_at: String,
-    /// The server that will publish it.
+    /// The server that listed it. Any server may publish it.
     pub server: String,
 }
 

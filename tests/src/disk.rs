@@ -50,7 +50,12 @@ impl Disk {
 
     /// A hub with this disk.
     pub fn hub(&self) -> Builder {
-        self.with_store(hub::builder().name("alpha").data_dir(self.path()))
+        self.hub_named("alpha")
+    }
+
+    /// A hub with this disk and another name.
+    pub fn hub_named(&self, name: &str) -> Builder {
+        self.with_store(hub::builder().name(name).data_dir(self.path()))
     }
 
     /// Adds the option that selects this database, if it is not in the data folder.

@@ -32,7 +32,6 @@ mod principal;
 pub mod queues;
 pub mod quota;
 mod remote;
-mod schedules;
 mod size;
 mod stream;
 mod subscribers;
@@ -54,7 +53,6 @@ pub use log_limit::LogLimit;
 pub use message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};
 pub use principal::{AccountId, Credential, Principal};
 pub use remote::{Remote, Share};
-pub use schedules::{Scheduled, Schedules};
 pub use size::{check_size, escaped_len};
 pub use stream::Stream;
 pub use sys_event::SysEvent;
@@ -114,8 +112,6 @@ pub struct Hub {
     pub channels: ChannelManager,
     /// What was published with a key. Taken before the locks of channels, and held while such a run is published.
     pub once: Mutex<Once>,
-    /// What is to be published later. Nothing else is locked meanwhile.
-    pub schedules: Mutex<Schedules>,
     /// The groups whose members acknowledge messages.
     pub queues: Queues,
     /// What protocols store.
@@ -139,7 +135,6 @@ impl Hub {
             provisional: quota::Provisional::default(),
             channels: ChannelManager::new(&limits),
             once: Mutex::default(),
-            schedules: Mutex::default(),
             queues: Queues::default(),
             values: Values::new(&limits),
             counters: Counters::default(),

@@ -22,7 +22,6 @@ pub mod peer_port;
 pub mod peers;
 pub mod questions;
 pub mod registry;
-pub mod schedules;
 pub mod sealed;
 pub mod server_manager;
 pub mod settlement;

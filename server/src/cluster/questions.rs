@@ -4,9 +4,8 @@
 
 use super::groups;
 use super::lists::{self, Listing};
-use super::schedules;
 use crate::access::{Access, View};
-use crate::services::{Finish, Finished, LookUp, Services};
+use crate::services::{Finish, LookUp, Services};
 use hubbub_hub::once::Taken;
 use hubbub_hub::{Batch, Client, Hub, Principal, Since, Stamp};
 use hubbub_shared::encoding::scan::Scanner;
@@ -70,18 +69,6 @@ pub enum Question {
     Direct(DirectFrom),
     /// Services offered on the server.
     Services,
-    /// Messages that the server is to publish later.
-    Schedules {
-        /// A pattern for channels.
-        matching: Option<String>,
-    },
-    /// Cancels one of them. The answer is whether the server had it.
-    Cancel {
-        /// Its id.
-        id: MessageId,
-        /// The client that asks.
-        by: schedules::Canceller,
-    },
     /// Groups with acknowledgement.
     Groups,
     /// What the server knows of messages with keys: a list of [`TakenThere`].
@@ -159,10 +146,7 @@ impl Question {
 
     /// Whether the answer may be long. Such answers wait until the link has room for them.
     pub fn is_long(&self) -> bool {
-        !matches!(
-            self,
-            Question::Direct(_) | Question::Once { .. } | Question::Cancel { .. } | Question::Sync
-        )
+        !matches!(self, Question::Direct(_) | Question::Once { .. } | Question::Sync)
     }
 
     /// The most rows of the list.
@@ -186,7 +170,7 @@ impl Question {
         match self {
             // A late confirmation is followed by a gap notice, so a subscription need not wait as long as a list.
             Question::Sync => peer_timeout / 4,
-            Question::After { .. } | Question::Cancel { .. } => peer_timeout.max(DISK_DEADLINE),
+            Question::After { .. } => peer_timeout.max(DISK_DEADLINE),
             _ => peer_timeout,
         }
     }
@@ -209,7 +193,6 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
         Question::Filtered(viewer, question) => (*question, View::remote(access, viewer)),
         question => (question, View::default()),
     };
-    let access = access.clone();
     Ok(match question {
         Question::Filtered(..) => return Err(Refusal::bad_argument("a list has at most one filter")),
         Question::Clients { state, matching, limit } => listed(lists::clients(&state, matching, limit, view)),
@@ -232,23 +215,6 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
             })
         }
         Question::Services => listed(lists::services(view)),
-        Question::Schedules { matching } => {
-            listed(schedules::schedules(matching.as_deref().map(Pattern::parse).transpose()?, view))
-        }
-        Question::Cancel { id, by } => Box::new(move |hub, services, _| {
-            let found = match schedules::cancel(hub, &access, id, &by) {
-                Ok(found) => found,
-                Err(refusal) => return Some(Err(refusal)),
-            };
-            if !found || services.archive.get().is_none() {
-                return Some(now(&found));
-            }
-            let finish: Finish = Box::new(|from| {
-                from.answers.into_iter().collect::<Result<Vec<_>, _>>()?;
-                to_json(&true).map(Finished::Answer)
-            });
-            Some(Ok(Answered::WithDisk(LookUp::cancelled(id), finish)))
-        }),
         Question::Groups => listed(groups::groups()),
         Question::Whois { name } => Box::new(move |hub, _, batch| {
             let info = person(&hub.clients.find(&name), hub, batch);

@@ -97,6 +97,16 @@ impl AclSync {
         Ok(())
     }
 
+    /// Updates the cache from the database.
+    ///
+    /// # Errors
+    /// `storage`.
+    pub async fn refresh(&self, engine: &Engine) -> Result<(), Refusal> {
+        let _guard = self.update.lock().await;
+        let access = self.cluster.access.clone();
+        engine.store.query(Tenant::default().id, move |sql| acl::refresh(sql, &access).map(drop)).await
+    }
+
     /// Updates the cache after each hint and poll, and saves the use of tokens. Never returns.
     pub async fn follow(self: Arc<Self>, engine: Engine) {
         let hints = engine.hints.subscribe(|hint| *hint == Hint::Acl);

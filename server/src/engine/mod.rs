@@ -3,10 +3,13 @@
 mod acl;
 mod consumer;
 mod inbox;
+pub mod schedules;
+mod timers;
 
 pub use acl::AclSync;
 pub use consumer::Consumer;
 pub use inbox::Inboxes;
+pub use timers::{Timer, TimerConsumer, Timers};
 
 use crate::cluster::hints::{Hint, Hints};
 use crate::net::writer::Writer;

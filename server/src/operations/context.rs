@@ -7,6 +7,7 @@ use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::cluster::ServerManager;
+use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, Engine, Inboxes};
 use crate::rt;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
@@ -24,7 +25,7 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
 use parking_lot::Mutex;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Bytes of a line or frame from a client that may only log in. A guess: the longest password has a thousand.
@@ -57,8 +58,7 @@ pub struct Server {
     /// The disk, unless the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
-    /// Notified when a message is scheduled.
-    pub scheduled: Arc<Event>,
+    schedules: OnceLock<Schedules>,
     /// Notified when a drain is requested.
     pub drain_wanted: Event,
     drain: Mutex<Option<Duration>>,
@@ -86,13 +86,13 @@ impl Server {
             inboxes: Arc::default(),
             group_owners: Mutex::default(),
             passwords: Passwords::default(),
+            schedules: OnceLock::new(),
             engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
             hub,
             services,
             access: cluster.access.clone(),
             cluster,
             store,
-            scheduled: Arc::default(),
             drain_wanted: Event::new(),
             drain: Mutex::default(),
         }
@@ -112,6 +112,11 @@ impl Server {
             "this needs a database that all servers share, and this cluster runs with --store memory; \
             use --store postgres://…";
         self.engine.as_ref().ok_or_else(|| Refusal::new(Code::Storage, message))
+    }
+
+    /// Returns the scheduled messages of the hub. Fails like [`Server::engine`].
+    pub fn schedules(&self) -> Result<&Schedules> {
+        self.engine().map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
     }
 
     /// The limits of a caller. Whoever may do nothing but log in cannot have the server hold much.

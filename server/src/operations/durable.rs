@@ -6,7 +6,7 @@ use super::publish::deliver;
 use crate::store::{as_stored, save_channel, Job};
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::{
-    memory, Batch, Channel, Client, Committed, Hub, Item, Past, Published, Publisher, Reach, Scheduled, Stamp,
+    memory, Batch, Channel, Client, Committed, Hub, Item, Past, Published, Publisher, Reach, Stamp,
 };
 use hubbub_shared::encoding::{Out, PublishedRef};
 use hubbub_shared::message_id::MessageId;
@@ -45,8 +45,6 @@ pub struct Durable {
     at: Stamp,
     /// What the disk has made of it.
     parts: Vec<Part>,
-    /// The schedule that it comes from.
-    schedule: Option<Arc<Scheduled>>,
     /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
     completes: Option<Lease>,
     /// Receives the result of a run with one message.
@@ -89,15 +87,9 @@ impl Durable {
             first_id,
             at,
             parts: Vec::new(),
-            schedule: None,
             completes: None,
             receipt: None,
         }
-    }
-
-    /// The same for a message that was scheduled. The schedule goes when the message is on disk.
-    pub fn of_schedule(self, schedule: Arc<Scheduled>) -> Durable {
-        Durable { schedule: Some(schedule), ..self }
     }
 
     /// Queues a run of one message, and returns its receipt after the commit: `None` if the lease `completes` was lost.
@@ -116,7 +108,7 @@ impl Durable {
 
     /// The same without its publisher, who is told that nobody knows what became of it.
     pub fn unanswered(&self) -> Durable {
-        Durable { client: None, echo: true, acks: Vec::new(), schedule: None, receipt: None, ..self.clone() }
+        Durable { client: None, echo: true, acks: Vec::new(), receipt: None, ..self.clone() }
     }
 
     /// Records that its transaction has failed.
@@ -248,12 +240,6 @@ impl Job for Durable {
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
         self.parts.clear();
-        if let Some(schedule) = &self.schedule {
-            // It is gone if the last try was written after all.
-            if !transaction.remove_schedule(schedule.id.place)? {
-                return Ok(());
-            }
-        }
         if let Some(lease) = self.completes {
             if queue::ack(transaction, &[lease])? != [true] {
                 return Ok(());
@@ -323,10 +309,6 @@ impl Job for Durable {
             self.refuse(&refusal, hub, batch);
             if let Some(receipt) = &self.receipt {
                 let _ = receipt.try_send(Err(refusal));
-            }
-            if let Some(schedule) = &self.schedule {
-                // It is still on disk, and is tried again.
-                hub.schedules.lock().restore(schedule.again_later(batch.now.unix_ms));
             }
         }
         if let Some(client) = &self.client {

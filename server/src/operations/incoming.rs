@@ -2,14 +2,10 @@
 //!
 //! One transaction locks the channels, removes the first of these messages and adds them to the history. So each is published
 //! once and in its order, whichever server does it, and whenever that dies. PostgreSQL has checked the application's rights.
-//! Schedules adopted from a stopped server take the same path, and are authorized here.
 
 use super::durable::{Doubt, Durable};
-use super::Caller;
-use crate::access::Access;
-use crate::store::{stored_principal, Job};
+use crate::store::Job;
 use hubbub_hub::{Batch, Channel, Hub, Item, Now, Publisher, Reach, Stamp};
-use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
@@ -24,7 +20,6 @@ const MAX_BYTES: usize = 1 << 20;
 /// The next messages of applications, on their way into the history.
 pub struct Incoming {
     channels: Vec<Arc<Channel>>,
-    access: Arc<Access>,
     runs: Vec<Durable>,
     done: Sender<bool>,
 }
@@ -34,8 +29,8 @@ impl Incoming {
     pub const MOST: usize = 500;
 
     /// Takes those of these channels. `done` hears whether that was committed.
-    pub fn new(channels: Vec<Arc<Channel>>, access: Arc<Access>, done: Sender<bool>) -> Incoming {
-        Incoming { channels, access, runs: Vec::new(), done }
+    pub fn new(channels: Vec<Arc<Channel>>, done: Sender<bool>) -> Incoming {
+        Incoming { channels, runs: Vec::new(), done }
     }
 }
 
@@ -52,18 +47,14 @@ impl Job for Incoming {
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let Incoming { channels, access, runs, .. } = self;
+        let Incoming { channels, runs, .. } = self;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Stamp::of(Now::read().unix_ms);
         runs.clear();
-        transaction.take_incoming(&names, Incoming::MOST, MAX_BYTES, &mut |name, record, principal| {
+        transaction.take_incoming(&names, Incoming::MOST, MAX_BYTES, &mut |name, record| {
             let channel = channels.iter().find(|channel| *channel.name == *name);
             let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
                 return log::warn!(channel = name; "a message in hubbub.incoming has no valid sender, and is dropped");
-            };
-            let from = match authorize(access, principal, from, name, at.unix_ms()) {
-                Ok(from) => from,
-                Err(refusal) => return log::warn!(channel = name; "cannot publish what was scheduled: {refusal}"),
             };
             let publisher = Publisher::named(from.as_str(), Reach::Cluster);
             runs.push(Durable::new(hub, channel, &publisher, &from, &[item(&record)], Vec::new(), at));
@@ -79,21 +70,6 @@ impl Job for Incoming {
         self.runs.into_iter().for_each(|run| Box::new(run).finish(result.clone(), hub, batch));
         let _ = self.done.send(result.is_ok());
     }
-}
-
-/// Authorizes a row that has a principal, and returns the sender name to publish it under.
-fn authorize(
-    access: &Access,
-    principal: Option<&str>,
-    from: ClientName,
-    channel: &str,
-    now_ms: i64,
-) -> Result<ClientName, Refusal> {
-    let Some(principal) = principal else { return Ok(from) };
-    let login = access.login(access.schedule_owner(stored_principal(principal).as_ref(), from.as_str()));
-    let caller = Caller::deferred(from, login.into(), access, now_ms)?;
-    caller.may(Right::Write, Kind::Channel, channel, access)?;
-    Ok(caller.name)
 }
 
 fn item<'a>(record: &Record<'a>) -> Item<'a> {

@@ -35,6 +35,7 @@ pub use incoming::Incoming;
 pub use logins::Check;
 pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
+pub use schedules::{cancel_notification, schedule_notification};
 pub use server::DEFAULT_DRAIN;
 pub use slow::{PendingCommand, Slow};
 

@@ -1,39 +1,44 @@
-//! Messages that are published later: takes them, lists and cancels them, and publishes what is due. The timer that
-//! calls [`Server::publish_due`] is in [`crate::app`].
-//!
-//! A server that has a database acknowledges a schedule when it is on disk, and removes it from there after it was
-//! published. So a crash in between publishes it once more.
+//! The commands that schedule, list and cancel messages, and the authorization of a schedule when it is due.
+//! [`crate::engine::schedules`] stores them.
 
-use super::context::{ask, ask_disk, gather, moment, payload, Asker, Call, Caller, Outcome, Result, Server};
-use super::durable::Durable;
-use super::publish::{check_headers, Messages};
+use super::context::{done, later, payload, Asker, Call, Caller, Outcome, Result, Server};
+use super::publish::{check_headers, Receipt};
 use crate::access::records::Token;
-use crate::cluster::questions::Question;
-use crate::cluster::schedules::{self, cancel as cancel_here, Canceller};
-use crate::services::{Answers, Asked, LookUp};
-use chrono::Local;
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{check_size, escaped_len};
-use hubbub_hub::{Batch, Item, Publisher, Reach, Scheduled, Stamp};
+use crate::access::{Access, View};
+use crate::engine::schedules::{scoped_key, Envelope, Schedule, Schedules, Sender};
+use chrono::{DateTime, Local};
+use hubbub_hub::quota::{network, Tenant};
+use hubbub_hub::{check_size, Batch, Now, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::clock;
 use hubbub_shared::command::Value;
-use hubbub_shared::encoding::Payload;
-use hubbub_shared::limits::MAX_SCHEDULE_AHEAD;
+use hubbub_shared::encoding::{json, Payload};
+use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::{Done, Reply, ScheduleReply};
-use std::collections::HashMap;
+use hubbub_shared::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
+use hubbub_shared::{clock, duration};
+use hubbub_store::repository::queue::Lease;
+use serde_json::value::RawValue;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The rate at which schedules that are due together are published. A guess at what a subscriber can read.
-const BYTES_PER_SECOND: f64 = 10e6;
-
 pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
+    put(call, false)
+}
+
+/// Runs a `schedule` command for ntfy. A message without a key gets the schedule's id as its header `sequence`, so that the
+/// id in the reply also names the published notification.
+pub fn schedule_notification(call: Call<'_>) -> Result<Outcome> {
+    super::check_rights(&call)?;
+    super::check_quotas(&call)?;
+    put(call, true)
+}
+
+fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
     let Call { server, caller, command, batch } = call;
-    let client = caller.client()?.clone();
+    let (client, now_ms) = (caller.client()?, batch.now.unix_ms);
     let name = command.required("channel")?;
     let channel = channel_str(&name)?;
     if is_inbox(channel) {
@@ -41,86 +46,67 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
         return Err(Refusal::new(Code::NotAllowed, message));
     }
     caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
-    let due_ms = due(&command.required("at")?, batch.now.unix_ms)?;
-    // The schedules of a login session outlive it.
-    let is_session = |id| server.access.records().token(id).is_some_and(Token::is_session);
-    let expiry = server
-        .access
-        .expiry(caller.principal())
-        .filter(|_| !caller.principal().token().is_some_and(is_session));
-    if let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) {
-        let message = format!(
-            "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
-            Stamp::of(expires_ms)
-        );
-        return Err(Refusal::new(Code::NotAllowed, message));
-    }
+    let (at_ms, delay) = due(&command.required("at")?, now_ms)?;
+    check_token_outlives(caller.principal(), at_ms, &server.access)?;
+
+    let id = server.hub.channels.history.next_id(now_ms, 1);
+    let key = command.text("key")?.map(|key| check_key(&key).map(str::to_owned)).transpose()?;
     let payload = payload(command, "data").ok_or_else(|| command.missing("data"))?;
-    let headers = match command.value("headers") {
+    let mut headers = match command.value("headers") {
         None | Some(Value::Json("null")) => None,
         Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?.to_owned()),
     };
+    if adds_sequence && key.is_none() {
+        let mut all: serde_json::Map<_, _> =
+            headers.and_then(|raw| serde_json::from_str(&raw).ok()).unwrap_or_default();
+        all.insert("sequence".to_owned(), id.to_string().into());
+        headers = Some(serde_json::Value::Object(all).to_string());
+    }
     check_size(payload.raw(), headers.as_deref(), &server.hub.limits)?;
-    let reply = command.text("reply")?.map(|reply| channel_str(&reply).map(str::to_owned)).transpose()?;
-    let new = Arc::new(Scheduled {
-        id: server.hub.channels.history.next_id(batch.now.unix_ms, 1),
-        due_ms,
-        created_ms: batch.now.unix_ms,
-        channel: channel.to_owned(),
+    let sender = match caller.principal() {
+        Principal::Anonymous => Sender::Address(client.ip()),
+        principal => Sender::Principal(principal.clone()),
+    };
+    let envelope = Envelope {
+        id,
+        key,
+        at_ms,
+        created_ms: now_ms,
         from: caller.name.to_string(),
-        principal: Some(caller.principal().clone()),
-        payload: payload.raw().to_owned(),
+        sender: sender.clone(),
         is_json: matches!(payload, Payload::Json(_)),
         headers,
-        reply,
-        ip: Some(client.ip()),
-    });
-    let tenant = client.tenant();
-    server.hub.schedules.lock().reserve(&new, tenant)?;
-    let (id, at) = (new.id, Stamp::of(due_ms).to_string());
-    if server.services.archive.get().is_none() {
-        server.hub.schedules.lock().add(new);
-        server.scheduled.notify(1);
-        return Ok(Outcome::Reply(Reply::Schedule(ScheduleReply { id, at, in_memory: true })));
-    }
-    let (look_up, scheduled) = (LookUp::Schedule(new.clone()), server.scheduled.clone());
-    let asker = Asker { server, caller, id: command.id, batch };
-    ask_disk(asker, look_up, move |from| {
-        let on_disk = disk_has(&from);
-        let mut schedules = from.hub.schedules.lock();
-        match &on_disk {
-            Ok(()) => schedules.add(new),
-            Err(_) => {
-                schedules.release(&new);
-                // A disk that is late may still write it.
-                if from.answers.is_empty() {
-                    schedules.left_on_disk.push(id.place);
-                }
-            }
+        reply: command.text("reply")?.map(|reply| channel_str(&reply).map(str::to_owned)).transpose()?,
+    };
+    let new = Schedule::new(&server.key_scope(caller), channel, envelope, payload.raw().into());
+
+    let (schedules, access, tenant) = (server.schedules()?.clone(), server.access.clone(), client.tenant());
+    let commit = async move {
+        let stored = schedules.put(new, delay, tenant).await?;
+        // A revocation that overtook the commit has not seen this schedule.
+        if let Err(refusal) = check_not_revoked(&sender, &access) {
+            schedules.delete_by_senders(&[sender]).await?;
+            return Err(refusal);
         }
-        drop(schedules);
-        scheduled.notify(1);
-        on_disk.map(|()| Reply::Schedule(ScheduleReply { id, at, in_memory: false }))
+        Ok(stored)
+    };
+    later(Asker { server, caller, id: command.id, batch }, commit, |asker, stored| {
+        let (id, at_ms) = stored?;
+        let at = Stamp::of(at_ms).to_string();
+        let in_memory = asker.server.engine()?.store.is_in_memory;
+        Ok(Outcome::Reply(Reply::Schedule(ScheduleReply { id, at, in_memory })))
     })
 }
 
-/// Whether the disk has done what it was asked.
-fn disk_has(from: &Answers<'_>) -> Result<()> {
-    if let Some(refusal) = from.answers.iter().find_map(|answer| answer.as_ref().err()) {
-        return Err(refusal.clone());
-    }
-    if !from.missing.is_empty() {
-        return Err(Refusal::new(Code::Storage, "the disk of this server does not answer; try again later"));
-    }
-    Ok(())
-}
-
-/// Reads when to publish something.
-fn due(text: &str, now_ms: i64) -> Result<i64> {
+/// Parses a due time, in milliseconds since the Unix epoch. Also returns the delay if the time is relative.
+fn due(text: &str, now_ms: i64) -> Result<(i64, Option<Duration>)> {
     let wrong = |why: String| Err(Refusal::bad_argument(why));
+    let delay = duration::parse(text).ok();
+    let relative = delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
+    let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
     let unix = || text.parse::<i64>().ok().and_then(|seconds| seconds.checked_mul(1000));
-    let said = || Some(clock::read(text, &Local::now()).ok()?.timestamp_millis());
-    let Some(due_ms) = moment(text, now_ms, 1).or_else(unix).or_else(said) else {
+    let local = || Some(clock::read(text, &Local::now()).ok()?.timestamp_millis());
+    let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
         return wrong(format!(
             "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m, not {}",
             quote(text)
@@ -132,127 +118,274 @@ fn due(text: &str, now_ms: i64) -> Result<i64> {
     if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
         return wrong("a message can be scheduled up to a year ahead".to_owned());
     }
-    Ok(due_ms)
+    Ok((due_ms, delay))
+}
+
+/// Checks that a principal's token is still valid at `due_ms`. The schedules of a login session outlive it.
+fn check_token_outlives(principal: &Principal, due_ms: i64, access: &Access) -> Result<()> {
+    let is_session = |id| access.records().token(id).is_some_and(Token::is_session);
+    let expiry = access.expiry(principal).filter(|_| !principal.token().is_some_and(is_session));
+    let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else { return Ok(()) };
+    let message = format!(
+        "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
+        Stamp::of(expires_ms)
+    );
+    Err(Refusal::new(Code::NotAllowed, message))
+}
+
+fn check_key(key: &str) -> Result<&str> {
+    if (1..=MAX_SCHEDULE_KEY).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(key);
+    }
+    Err(Refusal::bad_argument(format!(
+        "key must have 1 to {MAX_SCHEDULE_KEY} printable ASCII characters and no spaces, not {}",
+        quote(key)
+    )))
 }
 
 pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
-    let matching = call.command.text("match")?.map(|pattern| pattern.into_owned());
-    let pattern = matching.as_deref().map(Pattern::parse).transpose()?;
-    gather(call, Question::Schedules { matching }, |view| schedules::schedules(pattern, view), true, None)
+    let Call { server, caller, command, .. } = &call;
+    let pattern = command.text("match")?.map(|pattern| Pattern::parse(&pattern)).transpose()?;
+    let view = View::new(&server.access, caller.login.clone());
+    let filter = move |channel: &str| {
+        pattern.as_ref().is_none_or(|pattern| pattern.matches(channel)) && view.shows(Kind::Channel, channel)
+    };
+    let client = caller.client()?;
+    let list = list(
+        server.schedules()?.clone(),
+        filter,
+        client.outbox.room(),
+        client.tenant(),
+        server.hub.name.clone(),
+    );
+    later(call.asker(), list, |_, list| Ok(Outcome::Reply(Reply::Schedules(list?))))
 }
 
-pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
-    let text = call.command.required("schedule_id")?;
-    let id: MessageId = text.parse().map_err(|_| {
-        Refusal::bad_argument(format!("{} is not the id of a schedule; schedules lists all", quote(&text)))
-    })?;
-    let server = call.server;
-    let by = Canceller {
-        name: call.caller.name.to_string(),
-        ip: call.caller.client()?.ip(),
-        principal: call.caller.principal().clone(),
-    };
-    let is_here = cancel_here(&server.hub, &server.access, id, &by)?;
-    let to = if is_here {
-        Asked { look_up: Some(LookUp::cancelled(id)), ..Asked::default() }
-    } else {
-        server.cluster.everyone()
-    };
-    ask(call.asker(), &Question::Cancel { id, by }, to, move |from| {
-        if is_here {
-            disk_has(&from)?;
-        } else if !from.answers.iter().flatten().any(|answer| answer == "true") {
-            return Err(not_cancelled(id, from));
+/// Lists the schedules whose channels `filter` accepts, in at most `room` bytes. Others count towards no limit.
+async fn list(
+    schedules: Schedules,
+    filter: impl Fn(&str) -> bool + Clone + Send + 'static,
+    mut room: usize,
+    tenant: Tenant,
+    server: String,
+) -> Result<SchedulesReply> {
+    /// The bytes that are converted to rows without yielding. A guess at a millisecond or two.
+    const PAGE_BYTES: usize = 256 << 10;
+    let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
+    while let Some(after) = cursor.filter(|_| !list.truncated) {
+        let (page, next) = schedules.page(after, filter.clone(), room.min(PAGE_BYTES), tenant).await?;
+        cursor = next;
+        for row in page.into_iter().filter_map(|schedule| row(schedule, &server)) {
+            let headers = row.headers.as_ref().map_or(0, |headers| headers.get().len());
+            let bytes = 300 + row.channel.len() + row.data.get().len() + headers;
+            if bytes > room || list.schedules.len() == MAX_LIST_ROWS {
+                list.truncated = true;
+                break;
+            }
+            room -= bytes;
+            list.schedules.push(row);
         }
-        Ok(Reply::Done(Done { said: format!("cancelled {id}") }))
+    }
+
+    // A claim moves a schedule in the queue, so it can appear late or twice.
+    list.schedules.sort_by(|a, b| (&a.at, a.id).cmp(&(&b.at, b.id)));
+    list.schedules.dedup_by_key(|row| row.id);
+    Ok(list)
+}
+
+fn row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
+    let mut data = Vec::new();
+    json::push_payload(schedule.item().payload, &mut data);
+    let Envelope { id, key, at_ms, created_ms, from, headers, reply, .. } = schedule.value;
+    Some(ScheduleInfo {
+        id,
+        key,
+        at: Stamp::of(at_ms).to_string(),
+        channel: schedule.channel?,
+        from,
+        data: String::from_utf8(data).ok().and_then(|data| RawValue::from_string(data).ok())?,
+        headers: headers.and_then(|headers| RawValue::from_string(headers).ok()),
+        reply,
+        created_at: Stamp::of(created_ms).to_string(),
+        server: server.to_owned(),
     })
 }
 
-/// Why no server has cancelled a schedule.
-fn not_cancelled(id: MessageId, from: Answers<'_>) -> Refusal {
-    // Servers of another version do not know the question.
-    let is_about_it = |refusal: &Refusal| matches!(refusal.code, Code::NotAllowed | Code::Storage);
-    if let Some(refusal) = from.answers.into_iter().filter_map(Result::err).find(is_about_it) {
-        return refusal;
+pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
+    let Call { server, caller, command, .. } = &call;
+    let (name, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
+        (Some(text), None) => {
+            let id = text.parse().map_err(|_| {
+                Refusal::bad_argument(format!(
+                    "{} is not the id of a schedule; schedules lists all",
+                    quote(&text)
+                ))
+            })?;
+            (text.into_owned(), Some(id), None)
+        }
+        (None, Some(key)) => {
+            let channel = command.required("channel")?;
+            let channel = channel_str(&channel)?;
+            caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
+            let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
+            (format!("{key} in {channel}"), None, Some(scoped))
+        }
+        _ => return Err(Refusal::bad_argument("cancel needs schedule_id, or else channel and key")),
+    };
+    let cancellation = Canceller::new(server, caller)?.cancel(key, id, None);
+    later(call.asker(), cancellation, move |_, cancelled| match cancelled? {
+        Some(schedule) => done(format!("cancelled {}", schedule.id)),
+        None => Err(Refusal::bad_argument(format!("nothing is scheduled as {name}; schedules lists all"))),
+    })
+}
+
+/// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and then calls `finish`.
+///
+/// Its argument is true if no published notification can have this sequence id, because it was the schedule's own id.
+///
+/// # Errors
+/// `not-allowed` if the caller may not write to the channel, or the id is that of another sender's schedule.
+pub fn cancel_notification(
+    asker: Asker<'_>,
+    channel: &str,
+    sequence: &str,
+    finish: impl FnOnce(Asker<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let Asker { server, caller, .. } = asker;
+    let channel = channel_str(channel)?;
+    caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
+    if server.schedules().is_err() {
+        return finish(asker, false);
     }
-    if !from.missing.is_empty() {
-        let message = format!("no answer from {}, which may have it", from.missing.join(", "));
-        return Refusal::new(Code::Timeout, message);
+
+    let (key, id) = (scoped_key(&server.key_scope(caller), channel, sequence), sequence.parse().ok());
+    let cancellation = Canceller::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
+    later(asker, cancellation, move |asker, cancelled| {
+        finish(asker, cancelled?.is_some_and(|schedule| Some(schedule.id) == id))
+    })
+}
+
+/// A client that cancels a schedule.
+struct Canceller {
+    schedules: Schedules,
+    access: Arc<Access>,
+    /// Its display name, which only tells anonymous clients apart.
+    name: String,
+    ip: IpAddr,
+    principal: Principal,
+    tenant: Tenant,
+}
+
+impl Canceller {
+    fn new(server: &Server, caller: &Caller) -> Result<Canceller> {
+        let client = caller.client()?;
+        Ok(Canceller {
+            schedules: server.schedules()?.clone(),
+            access: server.access.clone(),
+            name: caller.name.to_string(),
+            ip: client.ip(),
+            principal: caller.principal().clone(),
+            tenant: client.tenant(),
+        })
     }
-    Refusal::bad_argument(format!("nothing is scheduled as {id}; schedules lists all"))
+
+    /// Cancels the schedule with a scoped key of the client, or else that with an id, which may be restricted to a channel.
+    /// Returns `None` if there is none, or if it is already being published.
+    async fn cancel(
+        self,
+        key: Option<String>,
+        id: Option<MessageId>,
+        channel: Option<String>,
+    ) -> Result<Option<Envelope>> {
+        let mut found = match key {
+            Some(key) => self.schedules.by_key(key, self.tenant).await?,
+            None => None,
+        };
+        if let (None, Some(id)) = (&found, id) {
+            let by_id = self.schedules.by_id(id, self.tenant).await?;
+            found = by_id.filter(|schedule| channel.is_none() || schedule.channel == channel);
+            found.iter().try_for_each(|schedule| self.authorize(schedule))?;
+        }
+        let Some(schedule) = found else { return Ok(None) };
+        Ok(self.schedules.cancel(&schedule).await?.then_some(schedule.value))
+    }
+
+    /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write to its channel.
+    fn authorize(&self, schedule: &Schedule) -> Result<()> {
+        let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
+        let login = access.login(self.principal.clone());
+        access.may(Some(&login), None, Right::Write, Kind::Channel, schedule.channel())?;
+
+        let is_own = match principal(sender, access) {
+            Principal::Anonymous if access.has_accounts() => {
+                matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
+            }
+            // A generated name ends with its connection, so any writer may cancel these.
+            Principal::Anonymous => from.eq_ignore_ascii_case(&self.name) || from.starts_with(UNNAMED),
+            owner => owner.namespace() == self.principal.namespace(),
+        };
+        if is_own || access.is_admin(Some(&login)) {
+            return Ok(());
+        }
+        Err(Refusal::new(
+            Code::NotAllowed,
+            format!("{from} has scheduled this; only {from} and admins can cancel it"),
+        ))
+    }
 }
 
 impl Server {
-    /// Publishes schedules that are due, until the batch is long. Returns how long to pause, so that subscribers can read
-    /// them before more are queued.
-    pub fn publish_due(&self, batch: &mut Batch) -> Duration {
-        let now_ms = batch.now.unix_ms;
-        let mut places = std::mem::take(&mut self.hub.schedules.lock().left_on_disk);
-        let mut bytes = 0;
-        while !batch.is_long() && bytes < self.hub.limits.max_queue / 8 {
-            let Some(one) = self.hub.schedules.lock().take_due(now_ms) else { break };
-            bytes += escaped_len(&one.payload) + one.headers.as_deref().map_or(0, escaped_len);
-            match self.publish_scheduled(&one, batch) {
-                Ok(true) => places.push(one.id.place),
-                Ok(false) => {}
-                Err(refusal) => {
-                    let may_change = matches!(refusal.code, Code::TooMany | Code::Storage);
-                    log::warn!(
-                        channel = one.channel.as_str(), from = one.from.as_str(), again = may_change;
-                        "cannot publish what was scheduled: {refusal}"
-                    );
-                    match may_change {
-                        true => self.hub.schedules.lock().restore(one.again_later(now_ms)),
-                        false => places.push(one.id.place),
-                    }
-                }
-            }
-        }
-        if let Some(disk) = self.services.archive.get().filter(|_| !places.is_empty()) {
-            disk.look_up(NOBODY, Tenant::default().id, LookUp::Unschedule(places));
-        }
-        Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)
+    /// Publishes a schedule with the current rights of its sender, and completes its timer.
+    ///
+    /// # Errors
+    /// `not-allowed` if the sender was revoked or may no longer write to the channel, and those of [`Server::publish_item`].
+    pub fn publish_scheduled(&self, schedule: &Schedule, lease: Lease, batch: &mut Batch) -> Result<Receipt> {
+        let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
+        check_not_revoked(sender, access)?;
+        let login = access.login(principal(sender, access));
+        let caller = Caller::deferred(ClientName::parse(from)?, login.into(), access, batch.now.unix_ms)?;
+        batch.ran_command();
+        self.publish_item(&caller, schedule.channel(), schedule.item(), Some(lease), batch)
     }
 
-    /// Cancels the schedules whose principal was revoked, and those of banned anonymous clients.
-    pub fn revoke_schedules(&self, now_ms: i64) {
-        let mut verdicts = HashMap::new();
-        let revoked = self.hub.schedules.lock().revoke(|one| {
-            let owner = self.access.schedule_owner(one.principal.as_ref(), &one.from);
-            let ip = one.anonymous_ip();
-            *verdicts.entry((owner, ip)).or_insert_with_key(|(owner, ip)| {
-                self.access.check_not_revoked(owner, now_ms).is_err()
-                    || ip.is_some_and(|ip| self.access.may_connect(ip, now_ms).is_err())
-            })
-        });
-        if !revoked.is_empty() {
-            log::warn!(schedules = revoked.len(); "cancelled the schedules of revoked credentials");
-            self.scheduled.notify(1);
+    /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with `storage`.
+    pub async fn delete_revoked_schedules(&self) -> Result<()> {
+        let Ok(schedules) = self.schedules() else { return Ok(()) };
+        let is_revoked = |sender: &Sender| check_not_revoked(sender, &self.access).is_err();
+        let mut senders = schedules.senders().await?;
+        senders.retain(is_revoked);
+        if senders.is_empty() {
+            return Ok(());
         }
+
+        // A credential that this server does not know yet looks revoked.
+        self.refresh_acl().await?;
+        senders.retain(is_revoked);
+        let deleted = schedules.delete_by_senders(&senders).await?;
+        if deleted > 0 {
+            log::warn!(schedules = deleted; "cancelled the schedules of revoked credentials");
+        }
+        Ok(())
     }
 
-    /// Publishes a schedule with the current rights of its principal. Returns false if the message is committed first,
-    /// in the transaction that deletes the schedule.
-    fn publish_scheduled(&self, one: &Arc<Scheduled>, batch: &mut Batch) -> Result<bool> {
-        if let Some(ip) = one.anonymous_ip() {
-            self.access.may_connect(ip, batch.now.unix_ms)?;
-        }
-        let login = self.access.login(self.access.schedule_owner(one.principal.as_ref(), &one.from));
-        let caller =
-            Caller::deferred(ClientName::parse(&one.from)?, login.into(), &self.access, batch.now.unix_ms)?;
-        let grant = self.authorize(&caller, &one.channel, batch.now)?;
-        let reply = one.reply.as_deref().map(Into::into);
-        let item = Item { payload: one.payload(), headers: one.headers.as_deref(), reply };
-        let channel = self.hub.channels.open(grant.name(), batch.now)?;
-        if channel.is_durable() {
-            let publisher = Publisher::named(caller.name.as_str(), Reach::Cluster);
-            let run =
-                Durable::new(&self.hub, &channel, &publisher, &caller.name, &[item], Vec::new(), batch.stamp);
-            return run.of_schedule(one.clone()).submit(self).map(|()| false);
-        }
-        self.publish(&caller, &grant, Messages::new(&[item]), Vec::new, batch).map(|_| true)
+    /// Updates the ACL cache from the database. Fails with `storage`.
+    pub async fn refresh_acl(&self) -> Result<()> {
+        self.acl.refresh(self.engine()?).await
     }
 }
 
-/// The number of a question that nobody waits for.
-const NOBODY: u64 = 0;
+fn principal(sender: &Sender, access: &Access) -> Principal {
+    match sender {
+        Sender::Address(_) => Principal::Anonymous,
+        Sender::Principal(principal) => principal.clone(),
+        Sender::Name(name) => access.schedule_owner(None, name),
+    }
+}
+
+fn check_not_revoked(sender: &Sender, access: &Access) -> Result<()> {
+    let now_ms = Now::read().unix_ms;
+    match sender {
+        Sender::Address(ip) => access.may_connect(*ip, now_ms),
+        _ => access.check_not_revoked(&principal(sender, access), now_ms),
+    }
+}

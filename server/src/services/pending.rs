@@ -106,8 +106,6 @@ pub struct Question {
     pub answers: Vec<Result<String, Refusal>>,
     /// Builds the reply.
     pub finish: Finish,
-    /// Whether the answers are used even if the client has gone: the disk has written something then.
-    pub outlives_client: bool,
 }
 
 /// Uses the answers to a question.
@@ -231,7 +229,6 @@ impl PendingReplies {
         let mut taken = Vec::new();
         for id in of(&self.by_asker, client) {
             match self.by_id.get(&id).map(|pending| &pending.what) {
-                Some(What::Question(question)) if question.outlives_client => {}
                 Some(What::Request(request)) if request.once.is_some() && request.ticket.is_none() => {
                     if self.left.insert(id) {
                         self.left_weight += request.weight;

@@ -5,7 +5,7 @@ use super::dispatch::reply;
 use super::pending::{Finish, Pending, Question, ReplyTo, Request, What};
 use super::service::Service;
 use super::{Services, ARCHIVE};
-use hubbub_hub::{Batch, Hub, Keep, Remote, Scheduled, Since};
+use hubbub_hub::{Batch, Hub, Keep, Remote, Since};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
@@ -93,19 +93,8 @@ pub enum LookUp {
         /// The place.
         place: u64,
     },
-    /// Keep a message that is to be published later. The answer comes when it is on disk.
-    Schedule(Arc<Scheduled>),
-    /// Forget such messages: the places of their ids. The answer is of no interest, unless it is a refusal.
-    Unschedule(Vec<u64>),
     /// Add messages of an earlier time. The answer is how many were new.
     Import(Import),
-}
-
-impl LookUp {
-    /// Forgets a schedule that was cancelled.
-    pub fn cancelled(id: MessageId) -> LookUp {
-        LookUp::Unschedule(vec![id.place])
-    }
 }
 
 /// The retention of a non-durable channel, which covers its messages in memory and in the database together.
@@ -268,7 +257,6 @@ impl Services {
             }
             ReplyTo::Server(server, _) => (server.name().to_string(), server.key()),
         };
-        let outlives_client = matches!(to.look_up, Some(LookUp::Schedule(_)));
         let question_to = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
         let archive = self.archive.get().zip(to.look_up);
         let disk = archive.is_some().then(|| (ARCHIVE, Arc::from(hub.name.as_str())));
@@ -281,7 +269,6 @@ impl Services {
                 missing: to.missing,
                 answers: Vec::new(),
                 finish,
-                outlives_client,
             }),
         });
         let id = {

@@ -1,5 +1,5 @@
-//! Answers the questions of [`crate::services`] to the disk: looks up messages, on the reader's thread, and keeps what is
-//! to be published later, on the writer's.
+//! Answers the questions of [`crate::services`] to the disk: looks up messages, on the reader's thread, and imports
+//! messages, on the writer's.
 
 use super::{Job, Store, Then};
 use crate::services::{Archive, Import, LookUp, Page, Services};
@@ -9,7 +9,7 @@ use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
-use hubbub_store::{Adds, Error, Range, Reader, Record, Schedule, Transaction};
+use hubbub_store::{Adds, Error, Range, Reader, Record, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ pub struct OnDisk {
 impl Archive for OnDisk {
     fn look_up(&self, question: u64, tenant: u64, what: LookUp) {
         let (services, server) = (self.services.clone(), self.server);
-        if let LookUp::Schedule(_) | LookUp::Unschedule(_) | LookUp::Import(_) = what {
-            return self.store.write(Box::new(Change { what, question, services, server, added: 0 }));
+        if let LookUp::Import(new) = what {
+            return self.store.write(Box::new(Change { new, question, services, server, added: 0 }));
         }
         self.store.read_for(tenant, move |reader| -> Then {
             if !services.awaits_archive(question) {
@@ -51,9 +51,9 @@ impl Archive for OnDisk {
     }
 }
 
-/// Keeps or forgets messages that are to be published later, or adds those of an earlier time.
+/// Adds messages of an earlier time.
 struct Change {
-    what: LookUp,
+    new: Import,
     question: u64,
     services: Arc<Services>,
     server: u16,
@@ -62,53 +62,22 @@ struct Change {
 
 impl Job for Change {
     fn bytes(&self) -> usize {
-        match &self.what {
-            LookUp::Schedule(one) => one.bytes(),
-            LookUp::Import(import) => import.messages.iter().map(|message| message.data.get().len()).sum(),
-            _ => 0,
-        }
+        self.new.messages.iter().map(|message| message.data.get().len()).sum()
     }
 
     fn adds(&self) -> Vec<Adds> {
-        let LookUp::Import(import) = &self.what else { return Vec::new() };
         let channels: BTreeSet<&str> =
-            import.messages.iter().map(|message| message.channel.as_str()).collect();
+            self.new.messages.iter().map(|message| message.channel.as_str()).collect();
         channels.into_iter().map(|channel| Adds { channel: channel.to_owned(), keys: Vec::new() }).collect()
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        match &self.what {
-            LookUp::Schedule(one) => transaction.add_schedule(&Schedule {
-                id: one.id.place,
-                due_ms: one.due_ms,
-                channel: &one.channel,
-                from: &one.from,
-                principal: &serde_json::to_string(&one.principal).expect("a principal serializes to JSON"),
-                payload: one.payload(),
-                headers: one.headers.as_deref(),
-                reply: one.reply.as_deref(),
-                created_ms: one.created_ms,
-            }),
-            LookUp::Unschedule(places) => {
-                places.iter().try_for_each(|place| transaction.remove_schedule(*place).map(drop))
-            }
-            LookUp::Import(new) => {
-                self.added = import(new, self.server, transaction)?;
-                Ok(())
-            }
-            LookUp::Last { .. } | LookUp::After { .. } => Ok(()),
-        }
+        self.added = import(&self.new, self.server, transaction)?;
+        Ok(())
     }
 
     fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
-        let mut answer = result.map(|()| self.added.to_string());
-        if let (LookUp::Unschedule(places), Err(_)) = (self.what, &answer) {
-            hub.schedules.lock().left_on_disk.extend(places);
-            let message =
-                "it is cancelled, but the disk of this server fails: if the server restarts before the disk \
-                works again, the message is published";
-            answer = Err(Refusal::new(Code::Storage, message));
-        }
+        let answer = result.map(|()| self.added.to_string());
         self.services.archive_answers(hub, self.question, answer, batch);
     }
 }
@@ -209,8 +178,8 @@ fn find(reader: &dyn Reader, what: &LookUp, server: u16) -> Result<String, Error
                 is_known: false,
             })
         }
-        // These are written.
-        LookUp::Schedule(_) | LookUp::Unschedule(_) | LookUp::Import(_) => return Ok("null".to_owned()),
+        // This is written.
+        LookUp::Import(_) => return Ok("null".to_owned()),
     };
     Ok(json.unwrap_or_else(|_| "null".to_owned()))
 }

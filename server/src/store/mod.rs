@@ -22,13 +22,10 @@ use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::order::End;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, Hub, Restored, Retention, Scheduled, Topic};
-use hubbub_shared::message_id::MessageId;
+use hubbub_hub::{memory, Batch, Hub, Restored, Retention, Topic};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
-use hubbub_store::{
-    self as store, Adds, Database, Durability, Error, Kind, Payload, Promise, Reader, Schedule, Transaction,
-};
+use hubbub_store::{self as store, Adds, Database, Durability, Error, Kind, Promise, Reader, Transaction};
 use parking_lot::{Condvar, Mutex};
 use saver::{NextSave, Saver};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -76,12 +73,8 @@ type Read = Box<dyn FnOnce(&mut dyn Reader) -> Then + Send>;
 
 /// Gives the hub what earlier runs of the server left in the database. Call it before any client comes.
 pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
-    let (reader, mut last_place) = (database.reader()?, database.last_place());
+    let (reader, last_place) = (database.reader()?, database.last_place());
     let server = database.server();
-    reader.schedules(&mut |row| {
-        hub.schedules.lock().restore(Arc::new(scheduled(&row, server)));
-        last_place = last_place.max(row.id);
-    })?;
     hub.channels.history.resume(server, last_place);
     values::restore(&*reader, hub)?;
     let mut left_out = 0;
@@ -122,30 +115,10 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
     Ok(())
 }
 
-/// Parses the principal of a stored schedule. An unreadable one has only the rights of anonymous clients.
-pub fn stored_principal(json: &str) -> Option<hubbub_hub::Principal> {
-    serde_json::from_str(json).unwrap_or(Some(hubbub_hub::Principal::Anonymous))
-}
-
-/// A message that is to be published later, as the hub has it.
-fn scheduled(row: &Schedule<'_>, server: u16) -> Scheduled {
-    Scheduled {
-        id: MessageId { place: row.id, server },
-        due_ms: row.due_ms,
-        created_ms: row.created_ms,
-        channel: row.channel.to_owned(),
-        from: row.from.to_owned(),
-        principal: stored_principal(row.principal),
-        payload: row.payload.raw().to_owned(),
-        is_json: matches!(row.payload, Payload::Json(_)),
-        headers: row.headers.map(str::to_owned),
-        reply: row.reply.map(str::to_owned),
-        ip: None,
-    }
-}
-
 /// The two threads of one database.
 pub struct Store {
+    /// Whether the database is in memory, and ends with the process.
+    pub is_in_memory: bool,
     shared: Arc<Shared>,
     /// One item for each of [`Shared::reads`].
     reads: async_channel::Sender<()>,
@@ -183,7 +156,7 @@ impl Store {
         marker: Option<Marker>,
         hub: &Arc<Hub>,
     ) -> Result<Store, Error> {
-        let shared = Arc::new(Shared::default());
+        let (shared, is_in_memory) = (Arc::new(Shared::default()), marker.is_none());
         let (results, received) = async_channel::unbounded();
         let (reads, to_read) = async_channel::unbounded();
         let mut reader = database.reader()?;
@@ -214,6 +187,7 @@ impl Store {
         };
         let threads = vec![thread("store", Box::new(|| writer.run())), thread("read", Box::new(read))];
         Ok(Store {
+            is_in_memory,
             shared,
             reads,
             next_read: AtomicU64::new(0),

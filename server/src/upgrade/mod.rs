@@ -4,6 +4,7 @@
 
 mod access;
 mod files;
+mod schedules;
 
 pub use files::{adopt_default_directories, file_has_acl, unmerged_directories};
 
@@ -14,6 +15,7 @@ type Importer = fn(&mut dyn Transaction) -> Result<(), Error>;
 /// The importers, in the order in which they run.
 const IMPORTERS: &[Importer] = &[
     access::import,
+    schedules::import,
     // Append here.
 ];
 

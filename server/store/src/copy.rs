@@ -1,6 +1,7 @@
 //! Copies all that one database has for a server into another, for `hubbubd migrate`. It never changes the source. What the
 //! target has already is not added again, so a copy that was cut off can be repeated.
 
+use crate::repository::schedule;
 use crate::{Adds, Channel, Database, Durability, Error, Queue, Reader, Record};
 use hubbub_shared::names::Pattern;
 
@@ -30,7 +31,7 @@ pub fn copy(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Copied, Error> {
     // One lists while the other reads.
-    let (lists, reader) = (from.reader()?, from.reader()?);
+    let (mut lists, reader) = (from.reader()?, from.reader()?);
     let total = reader.messages()?;
     let mut copying = Copying { reader, server: from.server(), to, copied: Copied::default() };
     let mut failure = None;
@@ -51,10 +52,7 @@ pub fn copy(
     let Copying { to, mut copied, .. } = copying;
     // With a channel, this writes something in any case, and takes all before it to the disks.
     let mut transaction = to.begin(Durability::Disk, last.as_slice())?;
-    lists.schedules(&mut |schedule| {
-        copied.schedules += 1;
-        attempt(&mut || transaction.add_schedule(&schedule));
-    })?;
+    copied.schedules = schedule::copy(&mut *lists, &mut *transaction)?;
     lists.access(&mut |key, at_ms, entry| {
         copied.access += u64::from(entry.is_some());
         attempt(&mut || transaction.set_access(key, at_ms, entry));

@@ -128,29 +128,6 @@ pub struct Keep {
     pub bytes: Option<u64>,
 }
 
-/// A message that is to be published later.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Schedule<'a> {
-    /// Its id.
-    pub id: u64,
-    /// When to publish it, in milliseconds since 1970.
-    pub due_ms: i64,
-    /// The channel.
-    pub channel: &'a str,
-    /// Who publishes it.
-    pub from: &'a str,
-    /// The principal that scheduled it, as JSON. It is `null` in rows that predate the column.
-    pub principal: &'a str,
-    /// The payload.
-    pub payload: Payload<'a>,
-    /// Headers: a JSON object of strings.
-    pub headers: Option<&'a str>,
-    /// The channel to reply to.
-    pub reply: Option<&'a str>,
-    /// When it was scheduled, in milliseconds since 1970.
-    pub created_ms: i64,
-}
-
 /// Messages that were published with consecutive keys: a stem and a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Taken {

@@ -8,6 +8,7 @@
 pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/002_queue.sql"),
     include_str!("../migrations/003_access.sql"),
+    include_str!("../migrations/004_schedules.sql"),
     // Append here.
 ];
 
@@ -24,5 +25,6 @@ pub(crate) const TABLES: &[&str] = &[
     "acl_state",
     "acl_change",
     "inbox",
+    "schedule",
     // Append here.
 ];

@@ -1,7 +1,7 @@
 //! The interface of a database. [`crate::Sqlite`] is shared by the servers of one machine, and [`crate::Postgres`] by those of
 //! several.
 
-use crate::{Channel, Error, Job, Page, Queue, Record, Schedule, Sql, Taken};
+use crate::{Channel, Error, Job, Page, Queue, Record, Sql, Taken};
 use std::path::Path;
 use std::time::Duration;
 
@@ -121,10 +121,6 @@ pub trait Transaction: Sql {
     ) -> Result<Vec<Taken>, Error>;
     /// Remembers for some minutes under which keys messages were taken.
     fn note_taken(&mut self, channel: &str, stem: &str, taken: &Taken, now_ms: i64) -> Result<(), Error>;
-    /// Adds or replaces a schedule.
-    fn add_schedule(&mut self, schedule: &Schedule<'_>) -> Result<(), Error>;
-    /// Removes a schedule. Returns whether it was there.
-    fn remove_schedule(&mut self, id: u64) -> Result<bool, Error>;
     /// Records what admins have decided for a key, unless something later is there.
     fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error>;
     /// Removes a key that was deleted, and the memory of that.
@@ -139,13 +135,13 @@ pub trait Transaction: Sql {
     fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error>;
     /// Removes the first messages that applications have published to these channels: at most `most` of about `bytes`. They
     /// have no place, time or number yet. The transaction must have begun with the channels.
-    /// The callback gets the channel, the message, and the [`Schedule::principal`] if it is an adopted schedule.
+    /// The callback gets the channel and the message.
     fn take_incoming(
         &mut self,
         _channels: &[&str],
         _most: usize,
         _bytes: usize,
-        _each: &mut dyn FnMut(&str, Record<'_>, Option<&str>),
+        _each: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
         Ok(())
     }
@@ -177,8 +173,6 @@ pub trait Reader: Sql + Send {
     fn messages(&self) -> Result<u64, Error>;
     /// Calls `each` for every channel, also for the deleted ones.
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
-    /// Calls `each` for every schedule, the first due first.
-    fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error>;
     /// Calls `each` for everything that admins have decided: its key, when, and what.
     fn access(&self, each: &mut dyn FnMut(&str, i64, Option<&str>)) -> Result<(), Error>;
     /// Calls `each` for every queue, with the number of its jobs.

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_store::{
-    check, Channel, Database, Durability, Keep, Payload, Queue, Range, Reader, Record, Schedule, Sqlite,
-    Topic, Transaction,
+    check, Channel, Database, Durability, Keep, Payload, Queue, Range, Reader, Record, Sqlite, Topic,
+    Transaction,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +23,6 @@ enum Step {
     Delete { channel: usize },
     Forget { channel: usize },
     DeleteMessage { channel: usize, back: usize },
-    Schedule { id: u64, due_ms: i64 },
-    Cancel { id: u64 },
     Queue { group: usize, done: u64, also: Vec<u64> },
     RemoveQueue { group: usize },
     Clean { most: usize },
@@ -50,8 +48,6 @@ fn step() -> impl Strategy<Value = Step> {
         1 => channel().prop_map(|channel| Step::Delete { channel }),
         1 => channel().prop_map(|channel| Step::Forget { channel }),
         1 => (channel(), 0..9usize).prop_map(|(channel, back)| Step::DeleteMessage { channel, back }),
-        1 => (0..5u64, 0..9i64).prop_map(|(id, due_ms)| Step::Schedule { id, due_ms }),
-        1 => (0..5u64).prop_map(|id| Step::Cancel { id }),
         1 => (0..3usize, any::<u32>(), proptest::collection::vec(1..9u64, 0..3))
             .prop_map(|(group, done, also)| Step::Queue { group, done: done.into(), also }),
         1 => (0..3usize).prop_map(|group| Step::RemoveQueue { group }),
@@ -114,7 +110,6 @@ impl Known {
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     channels: BTreeMap<usize, Known>,
-    schedules: BTreeMap<u64, i64>,
     queues: BTreeMap<usize, (u64, BTreeSet<u64>)>,
     last_place: u64,
 }
@@ -198,13 +193,6 @@ impl Model {
                 let is_found = transaction.delete_message(CHANNELS[channel], found.unwrap_or(1)).unwrap();
                 assert_eq!(is_found, found.is_some());
             }
-            Step::Schedule { id, due_ms } => {
-                self.schedules.insert(id, due_ms);
-                transaction.add_schedule(&schedule(id, due_ms)).unwrap();
-            }
-            Step::Cancel { id } => {
-                assert_eq!(transaction.remove_schedule(id).unwrap(), self.schedules.remove(&id).is_some());
-            }
             Step::Queue { group, done, ref also } => {
                 let queue =
                     Queue { group: CHANNELS[group], pattern: "jobs.*", seen: done, ..Queue::default() };
@@ -262,11 +250,6 @@ impl Model {
         assert_eq!(channels, self.channels);
         assert_eq!(database.last_place(), self.last_place);
 
-        let mut schedules = Vec::new();
-        reader.schedules(&mut |found| schedules.push((found.due_ms, found.id))).unwrap();
-        let mut expected: Vec<_> = self.schedules.iter().map(|(id, due_ms)| (*due_ms, *id)).collect();
-        expected.sort();
-        assert_eq!(schedules, expected);
         let mut queues = BTreeMap::new();
         reader
             .queues(&mut |found, jobs| {
@@ -308,21 +291,6 @@ impl Model {
             }
         }
         assert_eq!(found, expected);
-    }
-}
-
-fn schedule(id: u64, due_ms: i64) -> Schedule<'static> {
-    let payload = Payload::Text("standup");
-    Schedule {
-        id,
-        due_ms,
-        channel: "ops",
-        from: "ann",
-        principal: "null",
-        payload,
-        headers: None,
-        reply: None,
-        created_ms: 5,
     }
 }
 

@@ -38,9 +38,8 @@ fn another_server_publishes_what_is_due_on_one_that_is_gone() {
     let first = fresh(&url, "alpha");
     first.named(Encoding::Json, "bob").ask("schedule ops 1h standup").ok();
     first.kill();
-    server.wait_for(&url, "SELECT 1 FROM hubbub.server WHERE pg_try_advisory_lock(7411, number)");
     // As if two hours had passed.
-    server.sql(&url, "UPDATE hubbub.legacy_schedule SET due_ms = due_ms - 7200000; UPDATE hubbub.server SET seen = seen - interval '2h'");
+    server.sql(&url, "UPDATE hubbub.job SET due_ms = due_ms - 7200000");
     let second = fresh(&url, "beta");
     let mut eve = subscriber(&second, "ops since=1h");
     eve.set_patience(2 * wait::PATIENCE);

@@ -245,7 +245,7 @@ fn schedules_that_are_due_together_are_paced() {
         hub.operator().ask_object(schedule.clone()).ok();
     }
     hub.kill();
-    disk.sql("UPDATE legacy_schedule SET due_ms = 1");
+    disk.sql("UPDATE job SET due_ms = 1");
 
     // Overdue schedules wait five seconds for subscribers; a replay covers a slower start.
     let hub = disk.hub().args(["--history-bytes", "8MiB"]).start();

@@ -11,3 +11,4 @@ mod history;
 mod kept;
 mod restart;
 mod schedules;
+mod timers;

@@ -14,7 +14,7 @@ fn what_was_due_while_the_server_was_killed_is_published_in_order(disk: &Disk) {
     });
     hub.kill();
     // As if some hours had passed.
-    let moved = disk.sql("UPDATE legacy_schedule SET due_ms = due_ms - 9000000 RETURNING id");
+    let moved = disk.sql("UPDATE job SET due_ms = due_ms - 9000000 RETURNING id");
     assert_eq!(moved.len(), 3);
 
     let mut hub = disk.hub().start();

@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::lines;
 use crate::link::Link;
 use crate::output::{Form, Output};
-use crate::schedules::{self, When};
+use crate::schedules::{self, Later, When};
 use crate::show;
 use crate::template::{self, Scene};
 use crate::units::{duration, some_number};
@@ -39,6 +39,7 @@ Examples:
   hubbub pub ops 'Disk is full' --title db1 --priority high --tag disk
   hubbub pub ops --header build=512 --json '{\"state\":\"failed\"}'
   hubbub pub ops standup --at 9:30
+  hubbub pub ops 'no backup' --in 25h --schedule-key backup     (postpones it)
   hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
   tail -f app.log | hubbub -t 1d pub logs.app -     (waits a day for a hub)
   git log -1 | hubbub pub commits     (all of standard input as one message)";
@@ -67,11 +68,15 @@ pub struct PubArgs {
     interval: Option<Duration>,
     /// Publish it later: at 9:30, 'tomorrow 9:30' or '2026-12-24 18:00' of your time
     #[arg(long, value_name = "TIME", value_parser = schedules::at, conflicts_with_all = ["count", "interval"])]
+    #[arg(group = "later")]
     at: Option<When>,
     /// Publish it after this time, such as 20m
     #[arg(long = "in", value_name = "DURATION", value_parser = duration)]
-    #[arg(conflicts_with_all = ["count", "interval", "at"])]
+    #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
+    /// With --at or --in: replace the message that you scheduled with this key in the channel
+    #[arg(long, value_name = "KEY", requires = "later")]
+    schedule_key: Option<String>,
     /// Fill in {{…}} in TEXT and in headers
     #[arg(long)]
     template: bool,
@@ -186,8 +191,15 @@ async fn publish_text(globals: &Globals, args: &PubArgs, text: &str, expand: boo
     let data = payload(&check, globals.json).map_err(|e| not_json("the message", &e))?;
     if let Some(when) = args.at.clone().or(args.after.map(When::In)) {
         let headers = if expand { filled(&args.headers, &scene(1)) } else { args.headers.clone() };
-        let reply = args.reply.as_deref();
-        return schedules::schedule(globals, &when, &args.channel, data, &headers, reply, args.quiet).await;
+        let later = Later::new(
+            &when,
+            &args.channel,
+            args.schedule_key.as_deref(),
+            data,
+            &headers,
+            args.reply.as_deref(),
+        );
+        return schedules::schedule(globals, later, args.quiet).await;
     }
     let mut publisher = Publisher::new(globals, args, Link::open(globals).await?);
     let headers_vary = args.headers.iter().any(|(_, value)| template::is_template(value));

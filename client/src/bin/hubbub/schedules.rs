@@ -41,6 +41,8 @@ pub fn at(text: &str) -> Result<When, String> {
 #[derive(Serialize)]
 pub struct Later<'a> {
     channel: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
     at: String,
     data: Outgoing<'a>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -48,22 +50,28 @@ pub struct Later<'a> {
     reply: Option<&'a str>,
 }
 
-/// Has a message published later, and tells when that will be.
-pub async fn schedule(
-    globals: &Globals,
-    when: &When,
-    channel: &str,
-    data: Outgoing<'_>,
-    headers: &[(String, String)],
-    reply: Option<&str>,
-    quiet: bool,
-) -> Result<(), Failure> {
-    let at = match when {
-        When::At(time) => time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::Millis, true),
-        When::In(length) => humantime::format_duration(*length).to_string().replace(' ', ""),
-    };
-    let headers = headers.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    let later = Later { channel, at, data, headers, reply };
+impl<'a> Later<'a> {
+    /// Describes a message. It replaces the sender's schedule with the same `key` in the channel.
+    pub fn new(
+        when: &When,
+        channel: &'a str,
+        key: Option<&'a str>,
+        data: Outgoing<'a>,
+        headers: &'a [(String, String)],
+        reply: Option<&'a str>,
+    ) -> Later<'a> {
+        let at = match when {
+            When::At(time) => time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::Millis, true),
+            When::In(length) => humantime::format_duration(*length).to_string().replace(' ', ""),
+        };
+        let headers = headers.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+        Later { channel, key, at, data, headers, reply }
+    }
+}
+
+/// Schedules a message, and prints when it will be published.
+pub async fn schedule(globals: &Globals, later: Later<'_>, quiet: bool) -> Result<(), Failure> {
+    let channel = later.channel;
     let client = globals.connect(Lost::End).await?;
     if quiet {
         let _: ScheduleReply = client.command("schedule", later).await?;
@@ -95,6 +103,7 @@ Examples:
   hubbub schedules
   hubbub schedules 'ops.>'
   hubbub schedules --cancel VPm9zqR00H39
+  hubbub schedules ops --cancel-key backup
 
 Whoever scheduled a message under a name can cancel it with the same --name. Admins can cancel all.")]
 pub struct SchedulesArgs {
@@ -103,12 +112,22 @@ pub struct SchedulesArgs {
     /// Cancel the message with this id
     #[arg(long, value_name = "ID", conflicts_with = "pattern")]
     cancel: Option<String>,
+    /// Cancel your message with this key in the channel PATTERN
+    #[arg(long, value_name = "KEY", requires = "pattern")]
+    cancel_key: Option<String>,
 }
 
 /// `hubbub schedules`
 pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
     if let Some(id) = args.cancel {
         return cancel(globals, &id).await;
+    }
+    if let Some(key) = args.cancel_key {
+        // Not as the operator, whose keys are in another namespace.
+        let (asked, said) =
+            (json!({ "channel": args.pattern, "key": key }), format!("cancelled {}\n", shown(&key)));
+        let client = globals.connect(Lost::End).await?;
+        return globals.ask_on(client, "cancel", asked, |_: &Value, out| out.text(&said)).await;
     }
     let asked = args.pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
     globals

@@ -12,12 +12,11 @@ use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, push_json, Response, TEXT};
 use super::{metrics, openapi, web, Answered, Http, Site};
-use crate::operations::{self, Call, Outcome, Slow};
+use crate::operations::{self, Asker, Call, Outcome, Slow};
 use hubbub_hub::Batch;
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_hubs_own};
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::refusal::Refusal;
@@ -207,9 +206,7 @@ impl Http {
                 publication.headers.insert("sequence".to_owned(), sequence.into());
                 self.publish(publication, request, batch)
             }
-            ("DELETE", [topic, sequence]) => {
-                self.publish(publication::about(topic, "message_delete", sequence)?, request, batch)
-            }
+            ("DELETE", [topic, sequence]) => self.delete(topic, sequence, batch),
             ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
                 self.publish(publication::about(topic, "message_clear", sequence)?, request, batch)
             }
@@ -233,7 +230,7 @@ impl Http {
         batch: &mut Batch,
     ) -> Answered {
         let server = self.site.server.clone();
-        let Publication { channel, text, mut headers, at, cancels, file, reply } = publication;
+        let Publication { channel, text, mut headers, at, file, reply } = publication;
         let is_prepaid = file.is_some();
         if let Some((name, bytes)) = file {
             self.authorize_file(Kind::Channel, server.authorize(&self.caller, &channel, batch.now)?.name())?;
@@ -243,40 +240,56 @@ impl Http {
             };
             headers.insert("attachment".to_owned(), serde_json::to_string(&kept).unwrap_or_default().into());
         }
+        let key = headers.get("sequence").and_then(|sequence| sequence.as_str());
         let headers = (!headers.is_empty()).then(|| serde_json::to_string(&headers).unwrap_or_default());
-        let mut about = Vec::new();
-        message::push_about(&channel, headers.as_deref(), Payload::Text(&text), &mut about);
-        let about = reply.map_or_else(|| String::from_utf8(about).unwrap_or_default(), str::to_owned);
-        let is_scheduled = |id: &MessageId| {
-            let schedules = server.hub.schedules.lock();
-            schedules.get(*id).is_some_and(|scheduled| *scheduled.channel == *channel)
-        };
-        let cancels = cancels.filter(is_scheduled).map(|id| id.to_string());
-        let verb = verb(match (&cancels, &at) {
-            (Some(_), _) => Op::Cancel,
-            (None, Some(_)) => Op::Schedule,
-            (None, None) => Op::Publish,
-        });
-        let mut command = Command { verb, id: Some(&about), values: [None; MAX_ARGS] };
+        let about = reply.map_or_else(|| describe(&channel, headers.as_deref(), &text), str::to_owned);
         let arguments = [
             ("channel", Some(Value::Text(&channel))),
+            ("key", key.map(Value::Text)),
             ("at", at.as_deref().map(Value::Text)),
             ("data", Some(Value::Text(&text))),
             ("headers", headers.as_deref().map(Value::Json)),
-            ("schedule_id", cancels.as_deref().map(Value::Text)),
         ];
-        for (name, value) in arguments {
-            if let Some(at) = verb.args.iter().position(|arg| arg.name == name) {
-                command.values[at] = value;
-            }
-        }
+        let command = ntfy_command(if at.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
         // A message with a file was charged before the file was written.
         let rate = self.caller.rate.take_if(|_| is_prepaid);
-        let answered = self.call(&command, batch);
+        let outcome = if at.is_some() {
+            let call = Call { server: &server, caller: &mut self.caller, command: &command, batch };
+            operations::schedule_notification(call)
+        } else {
+            operations::publish_one(&server, &self.caller, &command, batch)
+        };
         if is_prepaid {
             self.caller.rate = rate;
         }
-        answered
+        self.ongoing.settle(&self.client, command.id, outcome?, &server, batch);
+        Ok(())
+    }
+
+    /// Cancels the scheduled message with a sequence id, and tells subscribers to remove the notification that has it.
+    fn delete(&mut self, topic: &str, sequence: &str, batch: &mut Batch) -> Answered {
+        let server = self.site.server.clone();
+        let Publication { channel, text, headers, .. } =
+            publication::about(topic, "message_delete", sequence)?;
+        let headers = serde_json::to_string(&headers).unwrap_or_default();
+        let about = describe(&channel, Some(&headers), &text);
+
+        let asker = Asker { server: &server, caller: &self.caller, id: Some(&about), batch };
+        let outcome =
+            operations::cancel_notification(asker, topic, sequence, move |asker, was_only_scheduled| {
+                if was_only_scheduled {
+                    return operations::done("");
+                }
+                let arguments = [
+                    ("channel", Some(Value::Text(&channel))),
+                    ("data", Some(Value::Text(&text))),
+                    ("headers", Some(Value::Json(&headers))),
+                ];
+                let command = ntfy_command(Op::Publish, asker.id.unwrap_or_default(), &arguments);
+                operations::publish_one(asker.server, asker.caller, &command, asker.batch)
+            })?;
+        self.ongoing.settle(&self.client, Some(&about), outcome, &server, batch);
+        Ok(())
     }
 
     /// The address at which the sender of a request reaches the hub.
@@ -353,6 +366,24 @@ const WELCOME: &str = "This is a Hubbub hub.\n\n  \
 
 fn verb(op: Op) -> &'static Verb {
     VERBS.iter().find(|verb| verb.op == op).expect("every command is in the table")
+}
+
+/// Builds a command from those arguments that its verb has. `about` is the result of [`describe`].
+fn ntfy_command<'a>(op: Op, about: &'a str, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
+    let mut command = Command { verb: verb(op), id: Some(about), values: [None; MAX_ARGS] };
+    for (name, value) in arguments {
+        if let Some(at) = command.verb.args.iter().position(|arg| arg.name == *name) {
+            command.values[at] = *value;
+        }
+    }
+    command
+}
+
+/// Returns the fields of ntfy's response that follow the id and the time.
+fn describe(channel: &str, headers: Option<&str>, text: &str) -> String {
+    let mut about = Vec::new();
+    message::push_about(channel, headers, Payload::Text(text), &mut about);
+    String::from_utf8(about).unwrap_or_default()
 }
 
 /// Whether a browser asks for a page to show: the web client, in any channel.

@@ -21,5 +21,11 @@ INSERT INTO cluster_secret VALUES (replace(gen_random_uuid()::text || gen_random
 
 -- Staging tables for the data of earlier versions. The server imports their rows at startup.
 ALTER TABLE schedule RENAME TO legacy_schedule;
+WITH adopted AS (DELETE FROM incoming WHERE principal IS NOT NULL RETURNING *, (extract(epoch FROM at) * 1000)::bigint AS at_ms)
+INSERT INTO legacy_schedule (server, id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
+SELECT 0, (min(at_ms) OVER () << 13) + row_number() OVER (ORDER BY id), at_ms, at_ms, channel, sender, headers, reply, is_json,
+    payload, principal
+FROM adopted;
+ALTER TABLE incoming DROP COLUMN principal;
 ALTER TABLE queue RENAME TO legacy_queue;
 ALTER TABLE job RENAME TO legacy_job;

@@ -1,5 +1,5 @@
-//! What each server does every few seconds: deletes what is too old or too much, and passes on what is due on servers that are
-//! gone. It never waits for another server's cleaning.
+//! What each server does every few seconds: deletes what is too old or too much.
+//! It never waits for another server's cleaning.
 //!
 //! Rows are deleted, not partitions dropped: each channel has a time and a size of its own, and one that is kept for ever would
 //! hold every day's partition.
@@ -15,17 +15,6 @@ const DELETED_MS: i64 = 30 * 86_400_000;
 const CHEAPER: i64 = 10;
 /// Channels in one transaction. A guess: their publishers wait for it.
 const MAX_CHANNELS: i64 = 100;
-
-/// A server is gone after a minute. Only one that was there meanwhile may say so: PostgreSQL itself may have been away.
-const ADOPT: &str = "WITH due AS (
-        DELETE FROM hubbub.legacy_schedule WHERE due_ms <= $2
-        AND (SELECT seen > now() - interval '30 seconds' FROM hubbub.server WHERE number = $1)
-        AND server IN (SELECT number FROM hubbub.server
-            WHERE CASE WHEN seen < now() - interval '1 minute' THEN pg_try_advisory_xact_lock(7411, number) END)
-        RETURNING *
-    )
-    INSERT INTO hubbub.incoming (channel, sender, headers, reply, is_json, payload, principal)
-    SELECT channel, sender, headers, reply, is_json, payload, principal FROM due ORDER BY due_ms, id";
 
 /// Deletes a channel's oldest messages: those before a place, and so many bytes.
 const DELETE: &str = "WITH old AS (
@@ -62,7 +51,6 @@ pub fn clean(connection: &mut Connection, server: i32, now_ms: i64, most: i64) -
 }
 
 fn clean_some(connection: &mut Connection, server: i32, now_ms: i64, most: i64) -> Result<bool, Error> {
-    connection.execute(ADOPT, &[&server, &now_ms])?;
     connection.execute("UPDATE hubbub.server SET seen = now() WHERE number = $1", &[&server])?;
     if !connection.one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get::<_, bool>(0) {
         return Ok(false);

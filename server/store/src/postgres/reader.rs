@@ -3,9 +3,7 @@
 use super::address::Address;
 use super::connection::Connection;
 use crate::page::Found;
-use crate::{
-    Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Sql, ToParam, Topic,
-};
+use crate::{Channel, Error, Job, Keep, Kind, Page, Queue, Range, Reader, Sql, ToParam, Topic};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -242,14 +240,6 @@ impl Reader for PostgresReader {
         Ok(())
     }
 
-    fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
-        let select =
-            "SELECT id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal
-            FROM hubbub.legacy_schedule WHERE server = $1 ORDER BY due_ms, id";
-        self.rows(select, &[&self.server])?.iter().for_each(|row| each(schedule(row)));
-        Ok(())
-    }
-
     fn access(&self, each: &mut dyn FnMut(&str, i64, Option<&str>)) -> Result<(), Error> {
         let rows = self.rows("SELECT key, at_ms, entry FROM hubbub.access", &[])?;
         rows.iter().for_each(|row| each(row.get(0), row.get(1), row.get(2)));
@@ -305,21 +295,5 @@ impl Reader for PostgresReader {
     fn backup(&self, _: &Path) -> Result<(), Error> {
         let message = "the hub keeps its data in PostgreSQL: copy that with pg_dump";
         Err(Error::new(Kind::Other, message))
-    }
-}
-
-/// A row with the columns of a schedule.
-fn schedule(row: &Row) -> Schedule<'_> {
-    let payload = row.get(8);
-    Schedule {
-        id: row.get::<_, i64>(0) as u64,
-        due_ms: row.get(1),
-        created_ms: row.get(2),
-        channel: row.get(3),
-        from: row.get(4),
-        principal: row.get(9),
-        headers: row.get(5),
-        reply: row.get(6),
-        payload: if row.get(7) { Payload::Json(payload) } else { Payload::Text(payload) },
     }
 }

@@ -6,8 +6,7 @@ use super::columns::{Counts, Descriptions, DoneJobs, Jobs, Keys, Messages, Wante
 use super::connection::{Connection, Values};
 use super::Session;
 use crate::{
-    Adds, Channel, Durability, Error, Kind, Param, Payload, Queue, Record, Schedule, Sql, Taken, ToParam,
-    Transaction,
+    Adds, Channel, Durability, Error, Kind, Param, Payload, Queue, Record, Sql, Taken, ToParam, Transaction,
 };
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
@@ -395,37 +394,6 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn add_schedule(&mut self, schedule: &Schedule<'_>) -> Result<(), Error> {
-        let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms, principal } =
-            *schedule;
-        let (is_json, payload) = columns(payload);
-        let insert = "INSERT INTO hubbub.legacy_schedule
-                (server, id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal)
-            VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) ON CONFLICT (server, id) DO UPDATE SET due_ms = $3";
-        self.later.push((
-            insert,
-            vec![
-                Box::new(self.server),
-                Box::new(id as i64),
-                Box::new(due_ms),
-                Box::new(created_ms),
-                Box::new(channel.to_owned()),
-                Box::new(from.to_owned()),
-                Box::new(headers.map(str::to_owned)),
-                Box::new(reply.map(str::to_owned)),
-                Box::new(is_json),
-                Box::new(payload),
-                Box::new(principal.to_owned()),
-            ],
-        ));
-        Ok(())
-    }
-
-    fn remove_schedule(&mut self, id: u64) -> Result<bool, Error> {
-        let delete = "DELETE FROM hubbub.legacy_schedule WHERE server = $1 AND id = $2 RETURNING id";
-        Ok(!self.now(delete, vec![Box::new(self.server), Box::new(id as i64)])?.is_empty())
-    }
-
     fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error> {
         let insert = "INSERT INTO hubbub.access AS old VALUES ($1, $2, $3) ON CONFLICT (key)
             DO UPDATE SET at_ms = $2, entry = $3 WHERE old.at_ms <= $2";
@@ -480,18 +448,18 @@ impl Transaction for PostgresTransaction<'_> {
         channels: &[&str],
         most: usize,
         bytes: usize,
-        each: &mut dyn FnMut(&str, Record<'_>, Option<&str>),
+        each: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
         let take = "WITH first AS (
                 SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
                     SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes FROM hubbub.incoming
                     WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
             ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
-            SELECT channel, sender, headers, reply, is_json, payload, principal FROM taken ORDER BY id";
+            SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
         for row in self.connection.rows(take, &[&channels, &(most as i64), &(bytes as i64)])? {
             let payload = if row.get(4) { Payload::Json(row.get(5)) } else { Payload::Text(row.get(5)) };
             let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
-            each(row.get(0), Record { from, headers, reply, payload, ..Record::default() }, row.get(6));
+            each(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 pub mod inbox;
 pub mod peers;
 pub mod queue;
+pub mod schedule;
 
 use crate::{Error, Sql};
 
@@ -15,4 +16,9 @@ pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(),
 /// Excludes other servers that call this until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
     sql.query_one("SELECT origin FROM hub FOR UPDATE", &[]).map(drop)
+}
+
+/// Returns the database clock, in milliseconds since the Unix epoch.
+pub fn now_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
+    sql.query_one("SELECT now_ms()", &[])?.get(0)
 }

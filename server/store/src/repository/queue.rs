@@ -209,6 +209,23 @@ pub fn cancel(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Erro
     Ok(sql.execute("DELETE FROM job WHERE queue = $1 AND key = $2", &[&queue, &key])? > 0)
 }
 
+/// Like [`cancel`], unless a consumer holds an unexpired lease on the job. Returns whether it was deleted.
+pub fn cancel_unleased(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
+    let delete = "DELETE FROM job WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
+    Ok(sql.execute(delete, &[&queue, &key])? > 0)
+}
+
+/// Returns the jobs with these ids, in the order of their due times.
+pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
+    let select = concat!("SELECT ", columns!(), " FROM job WHERE id = ANY($1) ORDER BY due_ms, id");
+    sql.query(select, &[&ids])?.iter().map(decode).collect()
+}
+
+/// Excludes other transactions that lock this queue or add jobs to it, until the transaction ends.
+pub fn lock(sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
+    sql.query("SELECT id FROM queue WHERE id = $1 FOR UPDATE", &[&queue]).map(drop)
+}
+
 /// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
 pub fn list(sql: &mut dyn Sql, queue: QueueId, after: (i64, i64), limit: usize) -> Result<Vec<Job>, Error> {
     let select = concat!(

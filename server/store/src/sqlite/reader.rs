@@ -5,9 +5,7 @@ use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use super::schema::ACTIVE_SHIFT;
 use crate::page::Found;
-use crate::{
-    Channel, Error, Job, Keep, Kind, Page, Payload, Queue, Range, Reader, Schedule, Sql, ToParam, Topic,
-};
+use crate::{Channel, Error, Job, Keep, Kind, Page, Queue, Range, Reader, Sql, ToParam, Topic};
 use rusqlite::{params, Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -238,29 +236,6 @@ impl Reader for SqliteReader {
                 keep: row.get::<_, bool>(8)?.then_some(keep),
                 deleted_ms: row.get(11)?,
                 has_messages: row.get(12)?,
-            });
-            Ok(())
-        })
-    }
-
-    fn schedules(&self, each: &mut dyn FnMut(Schedule<'_>)) -> Result<(), Error> {
-        let select = format!(
-            "SELECT id, due_ms, channel, sender, is_json, payload, headers, reply, created_ms, principal FROM legacy_schedule
-            WHERE server = {} ORDER BY due_ms, id",
-            self.server.unwrap_or_default()
-        );
-        self.rows(&select, |row| {
-            let payload = text(row, 5)?.unwrap_or_default();
-            each(Schedule {
-                id: row.get::<_, i64>(0)? as u64,
-                due_ms: row.get(1)?,
-                channel: text(row, 2)?.unwrap_or_default(),
-                from: text(row, 3)?.unwrap_or_default(),
-                payload: if row.get(4)? { Payload::Json(payload) } else { Payload::Text(payload) },
-                headers: text(row, 6)?,
-                reply: text(row, 7)?,
-                created_ms: row.get(8)?,
-                principal: text(row, 9)?.unwrap_or_default(),
             });
             Ok(())
         })

@@ -4,9 +4,7 @@ use super::counts::{Channels, Counts};
 use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
-use crate::{
-    Channel, Error, Keep, Kind, Payload, Queue, Record, Row, Schedule, Sql, Taken, ToParam, Transaction,
-};
+use crate::{Channel, Error, Keep, Kind, Payload, Queue, Record, Row, Sql, Taken, ToParam, Transaction};
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::collections::HashSet;
 use std::ops::Range;
@@ -404,31 +402,6 @@ impl Transaction for SqliteTransaction<'_> {
                 taken.server.unwrap_or(this.memory.server)
             ])?;
             Ok(())
-        })
-    }
-
-    fn add_schedule(&mut self, schedule: &Schedule<'_>) -> Result<(), Error> {
-        let Schedule { id, due_ms, channel, from, payload, headers, reply, created_ms, principal } =
-            *schedule;
-        let (is_json, payload) = columns(payload);
-        self.part(|this| {
-            let mut insert = this.connection.prepare_cached(
-                "INSERT OR REPLACE INTO legacy_schedule
-                 (id, due_ms, created_ms, channel, sender, headers, reply, is_json, payload, principal, server)
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
-            )?;
-            let id = id as i64;
-            insert.execute(params![
-                id, due_ms, created_ms, channel, from, headers, reply, is_json, payload, principal, this.memory.server
-            ])?;
-            Ok(())
-        })
-    }
-
-    fn remove_schedule(&mut self, id: u64) -> Result<bool, Error> {
-        let delete = "DELETE FROM legacy_schedule WHERE id = ?1 AND server = ?2";
-        self.part(|this| {
-            Ok(this.connection.prepare_cached(delete)?.execute((id as i64, this.memory.server))? > 0)
         })
     }
 

@@ -6,7 +6,6 @@ use super::super::request::{check_json_size, is_yes, Request};
 use super::{actions, message, template};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_shared::encoding::lossy;
-use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::{self, Attachment};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
@@ -30,8 +29,6 @@ pub struct Publication<'a> {
     pub headers: Map<String, Value>,
     /// When to publish it, if not now.
     pub at: Option<String>,
-    /// Set if it is about a message that was scheduled, which is cancelled instead.
-    pub cancels: Option<MessageId>,
     /// What the response says instead of repeating the message, if its sender speaks another protocol.
     pub reply: Option<&'static str>,
     /// A file that belongs to it, with its name.
@@ -288,14 +285,7 @@ pub fn about(topic: &str, event: &str, sequence: &str) -> Result<Publication<'st
     let headers = [(message::EVENT, event), ("sequence", sequence)];
     let headers = headers.map(|(name, value)| (name.to_owned(), value.into())).into_iter().collect();
     let text = if event == "message_delete" { "deleted " } else { "read " }.to_owned() + sequence;
-    let cancels = sequence.parse().ok().filter(|_| event == "message_delete");
-    Ok(Publication {
-        channel: topic.to_owned().into(),
-        text: text.into(),
-        headers,
-        cancels,
-        ..Publication::default()
-    })
+    Ok(Publication { channel: topic.to_owned().into(), text: text.into(), headers, ..Publication::default() })
 }
 
 /// Checks the id of a notification that may be replaced.

@@ -1,0 +1,292 @@
+//! Storage of scheduled messages as durable timers, with their quotas. Callers authorize; `crate::scheduler` publishes.
+
+use super::{Engine, Timer, Timers, POLL_INTERVAL};
+use hubbub_hub::quota::{exceeded, network, Tenant};
+use hubbub_hub::{memory, Item, Principal};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_PER_TENANT};
+use hubbub_shared::message_id::MessageId;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::queue::{self, QueueId};
+use hubbub_store::repository::{self, schedule};
+use hubbub_store::{Error, Sql};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The rows that one query of a listing examines. A guess at a millisecond or two.
+const PAGE: usize = 1_000;
+
+/// A scheduled message.
+pub type Schedule = Timer<Envelope>;
+
+/// Everything about a scheduled message but its channel and payload.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Envelope {
+    /// The id of the schedule. The message gets another one when it is published.
+    pub id: MessageId,
+    /// The key that its sender chose.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// When to publish it, in milliseconds since the Unix epoch. Leases and retries do not change it.
+    pub at_ms: i64,
+    /// When it was scheduled, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// The sender's display name.
+    pub from: String,
+    /// The identity that it is authorized with.
+    pub sender: Sender,
+    /// Whether the payload is JSON.
+    pub is_json: bool,
+    /// A JSON object of strings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers: Option<String>,
+    /// The channel to reply to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reply: Option<String>,
+}
+
+/// The identity that a schedule is authorized with.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Sender {
+    /// An anonymous client, by its address. The ban of an address affects only these.
+    Address(IpAddr),
+    /// A principal.
+    Principal(Principal),
+    /// A display name, which is all that version 0.2.0 stored.
+    Name(String),
+}
+
+impl Sender {
+    /// Returns the owner whose quota its schedules count towards.
+    pub fn owner(&self) -> Option<String> {
+        match self {
+            Sender::Address(ip) => Some(format!("@{}", network(*ip))),
+            Sender::Principal(Principal::Anonymous) | Sender::Name(_) => None,
+            Sender::Principal(principal) => Some(principal.namespace()),
+        }
+    }
+
+    fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a sender serializes to JSON")
+    }
+}
+
+impl Schedule {
+    /// Creates a schedule. `scope` is the namespace of the sender's keys; without a key, the id serves as one.
+    pub fn new(scope: &str, channel: &str, envelope: Envelope, payload: Vec<u8>) -> Schedule {
+        let key = envelope.key.clone().unwrap_or_else(|| envelope.id.to_string());
+        Timer {
+            key: scoped_key(scope, channel, &key),
+            owner: envelope.sender.owner(),
+            channel: Some(channel.to_owned()),
+            due_ms: envelope.at_ms,
+            value: envelope,
+            payload,
+        }
+    }
+
+    /// Returns the channel to publish to.
+    pub fn channel(&self) -> &str {
+        self.channel.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the message.
+    pub fn item(&self) -> Item<'_> {
+        let Envelope { is_json, headers, reply, .. } = &self.value;
+        let text = std::str::from_utf8(&self.payload).unwrap_or_default();
+        let payload = if *is_json { Payload::Json(text) } else { Payload::Text(text) };
+        Item { payload, headers: headers.as_deref(), reply: reply.as_deref().map(Into::into) }
+    }
+
+    /// Writes the schedule without checking quotas, and replaces the one with the same key.
+    pub fn write(&self, sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
+        let (id, sender) = (self.value.id.to_string(), self.value.sender.to_json());
+        self.with_job(|job| schedule::put(sql, queue, &id, &sender, job))
+    }
+
+    fn bytes(&self) -> usize {
+        self.with_job(|job| job.bytes())
+    }
+}
+
+/// Returns the timer key for a sender's key. Neither a scope nor a channel can contain a tab.
+pub fn scoped_key(scope: &str, channel: &str, key: &str) -> String {
+    format!("{scope}\t{channel}\t{key}")
+}
+
+/// The schedules of the hub. All methods fail with `storage` if the database is unavailable.
+#[derive(Clone)]
+pub struct Schedules {
+    /// Their timers.
+    pub timers: Timers<Envelope>,
+    engine: Engine,
+    /// When the size of all schedules was last summed, and that sum adjusted by this server's changes since.
+    total: Arc<Mutex<Option<(Instant, usize)>>>,
+}
+
+impl Schedules {
+    /// Returns the schedules in an engine's database.
+    pub fn new(engine: &Engine) -> Schedules {
+        Schedules {
+            timers: Timers::new(engine, schedule::QUEUE),
+            engine: engine.clone(),
+            total: Arc::default(),
+        }
+    }
+
+    /// Commits a schedule, and returns its id and due time. If it replaces one with the same key, it inherits the id.
+    ///
+    /// `delay` overrides the due time with one relative to the database clock, which this server's clock may differ from.
+    ///
+    /// # Errors
+    /// `too-many` if it exceeds the quota of `tenant` or the hub's capacity.
+    pub async fn put(
+        &self,
+        mut new: Schedule,
+        delay: Option<Duration>,
+        tenant: Tenant,
+    ) -> Result<(MessageId, i64), Refusal> {
+        if !self.engine.store.has_room(new.payload.len()) {
+            return Err(memory::refusal());
+        }
+        let cached_total = self.total.clone();
+        let transaction = self.timers.transact(move |sql, queue| {
+            queue::lock(sql, queue)?;
+            if let Some(delay) = delay {
+                new.due_ms = repository::now_ms(sql)? + delay.as_millis() as i64;
+                new.value.at_ms = new.due_ms;
+            }
+
+            let mut held = queue::usage(sql, queue, new.owner.as_deref().unwrap_or_default())?.bytes;
+            let cached = cached_total.lock().filter(|(summed, _)| summed.elapsed() < POLL_INTERVAL);
+            let (summed, mut total) = match cached {
+                Some(cached) => cached,
+                None => (Instant::now(), schedule::total_bytes(sql)?),
+            };
+            *cached_total.lock() = Some((summed, total));
+            if let Some(old) = queue::get(sql, queue, &new.key)?.map(Schedule::from_job).transpose()? {
+                new.value.id = old.value.id;
+                total = total.saturating_sub(old.bytes());
+                held = held.saturating_sub(if old.owner == new.owner { old.bytes() } else { 0 });
+            }
+            let bytes = new.bytes();
+            if let Err(refusal) = check_quota(bytes, held, total, tenant) {
+                return Ok(Err(refusal));
+            }
+
+            new.write(sql, queue)?;
+            // After a rollback, the estimate is wrong until the next sum.
+            *cached_total.lock() = Some((summed, total + bytes));
+            Ok(Ok((new.value.id, new.due_ms)))
+        });
+        transaction.await?
+    }
+
+    /// Returns the schedule with this id.
+    pub async fn by_id(&self, id: MessageId, tenant: Tenant) -> Result<Option<Schedule>, Refusal> {
+        let find = move |sql: &mut dyn Sql, _| {
+            schedule::get(sql, &id.to_string())?.map(Schedule::from_job).transpose()
+        };
+        Ok(self.timers.query(tenant.id, find).await?.flatten())
+    }
+
+    /// Returns the schedule with this [`scoped_key`].
+    pub async fn by_key(&self, key: String, tenant: Tenant) -> Result<Option<Schedule>, Refusal> {
+        let find =
+            move |sql: &mut dyn Sql, queue| queue::get(sql, queue, &key)?.map(Schedule::from_job).transpose();
+        Ok(self.timers.query(tenant.id, find).await?.flatten())
+    }
+
+    /// Deletes a schedule. Returns false if it is gone, or if a server is already publishing it.
+    pub async fn cancel(&self, schedule: &Schedule) -> Result<bool, Refusal> {
+        let key = schedule.key.clone();
+        let is_deleted =
+            self.timers.transact(move |sql, queue| queue::cancel_unleased(sql, queue, &key)).await?;
+        let bytes = if is_deleted { schedule.bytes() } else { 0 };
+        if let Some((_, total)) = &mut *self.total.lock() {
+            *total = total.saturating_sub(bytes);
+        }
+        Ok(is_deleted)
+    }
+
+    /// Returns the next schedules after `cursor` whose channels `filter` accepts, the first due first, and the cursor to
+    /// continue with unless the end was reached. The page ends with the schedule that exceeds `max_bytes`, and may be empty.
+    pub async fn page(
+        &self,
+        cursor: (i64, i64),
+        filter: impl Fn(&str) -> bool + Send + 'static,
+        max_bytes: usize,
+        tenant: Tenant,
+    ) -> Result<(Vec<Schedule>, Option<(i64, i64)>), Refusal> {
+        let read = move |sql: &mut dyn Sql, queue| {
+            let summaries = schedule::summaries(sql, queue, cursor, PAGE)?;
+            let mut next = summaries.get(PAGE - 1).map(|last| last.cursor);
+            let (mut ids, mut bytes) = (Vec::new(), 0);
+            for summary in summaries.iter().filter(|summary| filter(&summary.channel)) {
+                ids.push(summary.cursor.1);
+                bytes += summary.bytes;
+                if bytes > max_bytes {
+                    next = Some(summary.cursor);
+                    break;
+                }
+            }
+            let schedules: Result<_, _> =
+                queue::load(sql, &ids)?.into_iter().map(Schedule::from_job).collect();
+            Ok((schedules?, next))
+        };
+        Ok(self.timers.query(tenant.id, read).await?.unwrap_or_default())
+    }
+
+    /// Returns the distinct senders of all schedules.
+    pub async fn senders(&self) -> Result<Vec<Sender>, Refusal> {
+        let read = self.engine.store.query(Tenant::default().id, |sql| {
+            Ok(schedule::senders(sql)?.iter().filter_map(|json| serde_json::from_str(json).ok()).collect())
+        });
+        read.await
+    }
+
+    /// Deletes the schedules of these senders, and returns their number.
+    pub async fn delete_by_senders(&self, senders: &[Sender]) -> Result<u64, Refusal> {
+        let senders: Vec<String> = senders.iter().map(Sender::to_json).collect();
+        self.engine.store.transact(move |sql| schedule::delete_by_senders(sql, &senders)).await
+    }
+}
+
+/// Checks that a tenant who holds `held` of `total` bytes may schedule `bytes` more.
+fn check_quota(bytes: usize, held: usize, total: usize, tenant: Tenant) -> Result<(), Refusal> {
+    let too_many = |message: String| Err(Refusal::new(Code::TooMany, message));
+    if held + bytes > MAX_SCHEDULED_PER_TENANT {
+        return too_many(format!(
+            "one account or address may schedule {MAX_SCHEDULED_PER_TENANT} bytes; cancel some first, or wait"
+        ));
+    }
+    if total + bytes > MAX_SCHEDULED_BYTES {
+        return too_many(format!("this hub stores {MAX_SCHEDULED_BYTES} bytes of schedules, and is full"));
+    }
+    if !tenant.may_hold(held + bytes, total, MAX_SCHEDULED_BYTES) {
+        return Err(exceeded("schedules"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hubbub_hub::quota::Tier;
+
+    #[test]
+    fn many_addresses_leave_room_for_accounts() {
+        let (bytes, mut total) = (1 << 20, 0);
+        for id in 1..100 {
+            let mut held = 0;
+            while check_quota(bytes, held, total, Tenant { id, tier: Tier::Anonymous }).is_ok() {
+                (held, total) = (held + bytes, total + bytes);
+            }
+            assert!(held <= MAX_SCHEDULED_PER_TENANT);
+        }
+        assert!(check_quota(bytes, 0, total, Tenant { id: 100, tier: Tier::Account }).is_ok());
+    }
+}

@@ -1,0 +1,114 @@
+//! The tasks that publish scheduled messages when they are due, and delete those of revoked senders. Every server runs
+//! them, started by [`crate::app`].
+//!
+//! A message for a durable channel is committed together with the deletion of its timer, so it is published exactly once.
+//! Any other message is published again if its server fails before the deletion.
+
+use crate::engine::schedules::{Envelope, Schedule};
+use crate::engine::{TimerConsumer, POLL_INTERVAL};
+use crate::net::writer::Writer;
+use crate::operations::Server;
+use crate::rt;
+use futures::future::{select, Either};
+use hubbub_hub::{escaped_len, Batch, Now};
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::queue::{Claim, Lease};
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a starting server waits for its subscribers before it publishes overdue messages. A guess: clients reconnect
+/// within seconds.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
+/// The rate at which a server publishes messages that are due together. A guess at what a subscriber can read.
+const BYTES_PER_SECOND: f64 = 10e6;
+/// Even with sixfold expansion by escaping, one claim is published in a fraction of its lease.
+const CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: Duration::from_secs(10) };
+/// The delay before another attempt if there is no room for the message or its channel. A guess.
+const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
+/// The delay before another attempt if the database has failed. A guess.
+const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
+
+/// Publishes messages when they are due, until `stop` completes.
+pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
+    let Ok(schedules) = server.schedules() else { return };
+    let next_due = schedules.timers.next_due().await;
+    if next_due.is_ok_and(|next| next.is_some_and(|next| next < STARTUP_GRACE)) {
+        rt::sleep(STARTUP_GRACE).await;
+    }
+
+    let consumer = schedules.timers.consumer().await;
+    let mut stop = pin!(stop);
+    while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
+        // The sender's credentials may be newer than this server's cache. On failure, the leases expire.
+        if server.refresh_acl().await.is_ok() {
+            publish(&server, &writer, &consumer, due).await;
+        }
+    }
+}
+
+/// Deletes the schedules of revoked senders, and retries until that succeeds. Drops `waiters` after the first attempt.
+pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
+    let mut result = server.delete_revoked_schedules().await;
+    drop(waiters);
+    while result.is_err() {
+        rt::sleep(POLL_INTERVAL).await;
+        result = server.delete_revoked_schedules().await;
+    }
+}
+
+/// Publishes the schedules of one claim, with pauses in which subscribers can empty their queues.
+async fn publish(
+    server: &Server,
+    writer: &Writer,
+    consumer: &TimerConsumer<Envelope>,
+    due: Vec<(Lease, Schedule)>,
+) {
+    let mut due = due.into_iter().peekable();
+    while due.peek().is_some() {
+        let (mut batch, mut bytes, mut receipts) = (Batch::new(Now::read()), 0, Vec::new());
+        while let Some((lease, schedule)) = due.next_if(|_| bytes <= server.hub.limits.max_queue / 8) {
+            let item = schedule.item();
+            bytes += escaped_len(item.payload.raw()) + item.headers.map_or(0, escaped_len);
+            let receipt = server.publish_scheduled(&schedule, lease, &mut batch);
+            receipts.push((lease, schedule, receipt));
+            writer.pace(&mut batch).await;
+        }
+        writer.finish(batch).await;
+
+        let (mut denied, mut full, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for (lease, schedule, receipt) in receipts {
+            let published = match receipt {
+                Ok(receipt) => receipt.await,
+                Err(refusal) => Err(refusal),
+            };
+            let Err(refusal) = published else { continue };
+            log_failure(&schedule, &refusal);
+            match refusal.code {
+                Code::TooMany => full.push(lease),
+                Code::Storage => failed.push(lease),
+                _ => denied.push(lease),
+            }
+        }
+
+        // If any of these fails, the leases expire.
+        if !denied.is_empty() {
+            let _ = consumer.jobs.ack(denied).await;
+        }
+        for (leases, delay) in [(full, RETRY_WHEN_FULL), (failed, RETRY_AFTER_FAILURE)] {
+            if !leases.is_empty() {
+                let _ = consumer.jobs.nack(leases, delay).await;
+            }
+        }
+        rt::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
+    }
+}
+
+fn log_failure(schedule: &Schedule, refusal: &Refusal) {
+    let again = matches!(refusal.code, Code::TooMany | Code::Storage);
+    log::warn!(
+        channel = schedule.channel(), from = schedule.value.from.as_str(), again = again;
+        "cannot publish what was scheduled: {refusal}"
+    );
+}

@@ -1,0 +1,46 @@
+//! Converts the rows of `legacy_schedule` to durable timers.
+
+use crate::engine::schedules::{Envelope, Schedule, Sender};
+use hubbub_hub::Principal;
+use hubbub_shared::message_id::MessageId;
+use hubbub_store::repository::{queue, schedule};
+use hubbub_store::{Error, Row, Transaction};
+
+/// Imports the staged schedules. One whose id exists already is dropped.
+pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
+    let select =
+        "SELECT server, id, due_ms, created_ms, channel, sender, principal, is_json, payload, headers, reply
+        FROM legacy_schedule ORDER BY due_ms, id";
+    let rows = sql.query(select, &[])?;
+    if rows.is_empty() {
+        return Ok(());
+    }
+
+    let queue = queue::open(sql, schedule::QUEUE)?;
+    for row in rows {
+        let new = convert(&row)?;
+        if schedule::get(sql, &new.value.id.to_string())?.is_none() {
+            new.write(sql, queue)?;
+        }
+    }
+    sql.execute("DELETE FROM legacy_schedule", &[]).map(drop)
+}
+
+fn convert(row: &Row) -> Result<Schedule, Error> {
+    let from: String = row.get(5)?;
+    // An unreadable principal has only the rights of anonymous clients.
+    let principal = serde_json::from_str(row.get(6)?).unwrap_or(Some(Principal::Anonymous));
+    let scope = principal.as_ref().map(Principal::namespace).unwrap_or_default();
+    let envelope = Envelope {
+        id: MessageId { server: row.get(0)?, place: row.get(1)? },
+        key: None,
+        at_ms: row.get(2)?,
+        created_ms: row.get(3)?,
+        sender: principal.map_or_else(|| Sender::Name(from.clone()), Sender::Principal),
+        from,
+        is_json: row.get(7)?,
+        headers: row.get(9)?,
+        reply: row.get(10)?,
+    };
+    Ok(Schedule::new(&scope, row.get(4)?, envelope, row.get::<String>(8)?.into_bytes()))
+}

@@ -1,0 +1,87 @@
+//! Scheduled messages. Each is a timer of the durable [`queue`], and this module indexes them by id and by sender.
+
+use super::queue::{self, Job, NewJob, QueueId};
+use crate::{Error, Row, Sql};
+
+/// The name of the queue.
+pub const QUEUE: &str = "schedules";
+
+/// A schedule without its message.
+#[derive(Debug, Clone)]
+pub struct Summary {
+    /// The due time and the job's id, which [`summaries`] sorts by.
+    pub cursor: (i64, i64),
+    /// The channel to publish to.
+    pub channel: String,
+    /// Its [`NewJob::bytes`].
+    pub bytes: usize,
+}
+
+/// Stores a schedule, and replaces the one whose job has the same key.
+pub fn put(sql: &mut dyn Sql, queue: QueueId, id: &str, sender: &str, job: NewJob<'_>) -> Result<(), Error> {
+    queue::enqueue(sql, queue, &[job])?;
+    let insert = "INSERT INTO schedule (job, id, sender, bytes)
+        SELECT id, $3, $4, bytes FROM job WHERE queue = $1 AND key = $2
+        ON CONFLICT (job) DO UPDATE SET id = excluded.id, sender = excluded.sender, bytes = excluded.bytes";
+    sql.execute(insert, &[&queue, &job.key, &id, &sender]).map(drop)
+}
+
+/// Returns the job of the schedule with this id.
+pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
+    let Some(row) = sql.query_opt("SELECT job FROM schedule WHERE id = $1", &[&id])? else { return Ok(None) };
+    Ok(queue::load(sql, &[row.get(0)?])?.pop())
+}
+
+/// Returns at most `limit` schedules after a [`Summary::cursor`].
+pub fn summaries(
+    sql: &mut dyn Sql,
+    queue: QueueId,
+    after: (i64, i64),
+    limit: usize,
+) -> Result<Vec<Summary>, Error> {
+    let select = "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
+        ORDER BY due_ms, id LIMIT $4";
+    let decode = |row: &Row| {
+        Ok(Summary { cursor: (row.get(0)?, row.get(1)?), channel: row.get(2)?, bytes: row.get(3)? })
+    };
+    sql.query(select, &[&queue, &after.0, &after.1, &limit])?.iter().map(decode).collect()
+}
+
+/// Returns the size of all schedules in bytes. The cost is linear in their number.
+pub fn total_bytes(sql: &mut dyn Sql) -> Result<usize, Error> {
+    sql.query_one("SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM schedule", &[])?.get(0)
+}
+
+/// Returns the distinct senders. This is a loose index scan, so the cost does not depend on the number of schedules.
+pub fn senders(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
+    let select = "WITH RECURSIVE found (name) AS (
+            SELECT min(sender) FROM schedule
+            UNION ALL SELECT (SELECT min(sender) FROM schedule WHERE sender > name) FROM found WHERE name IS NOT NULL
+        ) SELECT name FROM found WHERE name IS NOT NULL";
+    sql.query(select, &[])?.iter().map(|row| row.get(0)).collect()
+}
+
+/// Deletes the schedules of these senders, and returns their number.
+pub fn delete_by_senders(sql: &mut dyn Sql, senders: &[String]) -> Result<u64, Error> {
+    sql.execute("DELETE FROM job WHERE id IN (SELECT job FROM schedule WHERE sender = ANY($1))", &[&senders])
+}
+
+/// Copies all schedules to another database, and returns their number.
+pub(crate) fn copy(from: &mut dyn Sql, to: &mut dyn Sql) -> Result<u64, Error> {
+    let (queue, mut copied) = (queue::open(to, QUEUE)?, 0);
+    for row in from.query("SELECT job, id, sender FROM schedule ORDER BY job", &[])? {
+        let Some(job) = queue::load(from, &[row.get(0)?])?.pop() else { continue };
+        let new = NewJob {
+            key: job.key.as_deref(),
+            owner: job.owner.as_deref(),
+            channel: job.channel.as_deref(),
+            due_ms: Some(job.due_ms),
+            attempts: 0,
+            metadata: &job.metadata,
+            payload: &job.payload,
+        };
+        put(to, queue, row.get(1)?, row.get(2)?, new)?;
+        copied += 1;
+    }
+    Ok(copied)
+}
