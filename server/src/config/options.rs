@@ -107,7 +107,7 @@ options! {
     "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
         "Reverse proxies whose X-Forwarded-For header gives a client's address: an address, a network such as 10.0.0.0/24, or none";
     "files" "BYTES" ["1GiB"]
-        "The room for files that are sent with messages, in the data folder. A user's oldest go first; 0 takes none";
+        "The room for files that are sent with messages, in the database. A user's oldest go first; 0 takes none";
     "tls" "WORDS" ["none"] (many)
         "self-signed makes a certificate and keeps it in the data folder; required refuses unencrypted clients from \
          other machines. Separate both by a comma";

@@ -1,6 +1,7 @@
 //! The typed, asynchronous interface to durable state. Nothing here needs a client connection.
 
 mod acl;
+pub mod attachments;
 mod consumer;
 mod inbox;
 pub mod schedules;

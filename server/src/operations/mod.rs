@@ -37,7 +37,7 @@ pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
 pub use schedules::{cancel_notification, schedule_notification};
 pub use server::DEFAULT_DRAIN;
-pub use slow::{PendingCommand, Slow};
+pub use slow::{ClientTask, PendingCommand, Slow};
 
 pub use crate::services::NewRequest;
 

@@ -1,11 +1,14 @@
 //! Slow work for one client, done by the worker pool while the client's next commands wait. Passwords are hashed this way.
 
+use crate::rt;
 use crate::services::fair_queue::Turn;
 use crate::services::pool::{Pool, Ticket};
 use crate::supervisor;
+use futures::future::{abortable, AbortHandle};
 use hubbub_hub::Client;
 use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
+use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
@@ -44,6 +47,38 @@ impl<T: Send + 'static> Slow<T> {
     /// The result, once it is there.
     pub fn take(&self) -> Option<T> {
         self.result.lock().take()
+    }
+}
+
+/// A future that runs as a task while a client's next commands wait. Dropping it cancels the future.
+pub struct ClientTask<T> {
+    output: Arc<Mutex<Option<T>>>,
+    abort: AbortHandle,
+}
+
+impl<T: Send + 'static> ClientTask<T> {
+    /// Starts the task. The client's connection is woken when it ends.
+    pub fn spawn(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
+        let (future, abort) = abortable(future);
+        let output = Arc::new(Mutex::new(None));
+        let (slot, pending) = (output.clone(), PendingCommand::new(client));
+        rt::spawn(async move {
+            let value = future.await.ok();
+            *slot.lock() = value;
+            drop(pending);
+        });
+        ClientTask { output, abort }
+    }
+
+    /// Takes the output, once the task has ended.
+    pub fn take(&self) -> Option<T> {
+        self.output.lock().take()
+    }
+}
+
+impl<T> Drop for ClientTask<T> {
+    fn drop(&mut self) {
+        self.abort.abort();
     }
 }
 

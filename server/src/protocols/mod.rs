@@ -8,10 +8,12 @@ pub mod native;
 pub mod nats;
 
 use crate::config::Web;
+use crate::engine::attachments::Attachments;
 use crate::net::listener::{Detect, Port, Start};
 use crate::net::writer::Writer;
 use crate::operations::Server;
-use http::{Files, Http, Site};
+use crate::rt;
+use http::{Http, Site};
 use hubbub_hub::{format, Batch, Format, Now};
 use legacy::{blob, fleet, persistent, points};
 use std::net::SocketAddr;
@@ -23,6 +25,7 @@ pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
     site: Arc<Site>,
+    attachments: Option<Arc<Attachments>>,
     mqtt: Arc<mqtt::Mqtt>,
     nats: Arc<nats::Nats>,
 }
@@ -30,7 +33,12 @@ pub struct Protocols {
 impl Protocols {
     /// The protocols of a server. Their files go to the data folder.
     pub fn new(server: &Arc<Server>, web: &Web, data_dir: &Path) -> Protocols {
-        let files = (web.files > 0).then(|| Files::new(data_dir.join("files"), web.files as u64).into());
+        let attachments = server.engine().ok().map(|engine| {
+            // A database in memory must keep room for everything else.
+            let limit = if engine.store.is_in_memory { server.hub.limits.max_memory / 8 } else { usize::MAX };
+            Arc::new(Attachments::new(engine, web.files.min(limit)))
+        });
+        let files = attachments.clone().filter(|_| web.files > 0);
         let mqtt = mqtt::Mqtt::new(server);
         let sockets = vec![("mqtt", mqtt::start(&mqtt, true))];
         let site = Site { server: server.clone(), web: web.clone(), files, lines: native(server), sockets };
@@ -38,6 +46,7 @@ impl Protocols {
             server: server.clone(),
             data_dir: data_dir.to_owned(),
             site: site.into(),
+            attachments,
             mqtt,
             nats: nats::Nats::new(server),
         }
@@ -45,6 +54,9 @@ impl Protocols {
 
     /// Starts their tasks. `addr_of` says where clients reach the port of a protocol.
     pub fn start(&self, writer: &Arc<Writer>, addr_of: impl Fn(&str) -> Option<SocketAddr>) {
+        if let Some(attachments) = self.attachments.clone() {
+            rt::spawn(async move { attachments.clean_up().await });
+        }
         self.mqtt.start(writer);
         self.nats.start(addr_of("nats"), writer);
     }

@@ -38,7 +38,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
         running.iter().filter(|run| run.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
     let location = check_location(config, data_dir)?;
 
-    let opened = match &config.store {
+    let mut opened = match &config.store {
         StoreConfig::Sqlite => {
             let home = locate(config, data_dir, &cluster)?;
             check_location(config, &home.directory)?;
@@ -84,6 +84,13 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
             Opened { database: Box::new(database), home: None, description }
         }
     };
+
+    if let Some(home) = &opened.home {
+        import_attachments(&mut *opened.database, data_dir);
+        if home != data_dir {
+            import_attachments(&mut *opened.database, home);
+        }
+    }
 
     let is_postgres =
         |database: &Option<String>| database.as_ref().is_some_and(|it| it.starts_with("postgres"));
@@ -138,6 +145,17 @@ fn prepare(
         marker.set(Flag::HasAcl).with_context(cannot_use_marker)?;
     }
     Ok(Opened { database, home: Some(home.to_owned()), description: Some(description) })
+}
+
+/// Imports the attachments of an earlier version. Only logs a failure: a full disk must not prevent the start.
+fn import_attachments(database: &mut dyn Database, directory: &Path) {
+    match upgrade::import_files(database, directory) {
+        Ok(0) => {}
+        Ok(files) => {
+            log::info!(files = files, from:% = directory.join("files").display(); "imported attachments");
+        }
+        Err(error) => log::error!("{error:#}; the remaining attachments are imported at the next start"),
+    }
 }
 
 /// Returns the SQLite file that the server would use without `--store`, if it exists, and whether it has accounts or rules.

@@ -3,9 +3,11 @@
 //! Each importer removes the rows that it converts, keeps their ids, and merges them with existing data.
 
 mod access;
+mod attachments;
 mod files;
 mod schedules;
 
+pub use attachments::import_files;
 pub use files::{adopt_default_directories, file_has_acl, unmerged_directories};
 
 use hubbub_store::{repository, Database, Durability, Error, Transaction};

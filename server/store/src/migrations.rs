@@ -9,6 +9,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/002_queue.sql"),
     include_str!("../migrations/003_access.sql"),
     include_str!("../migrations/004_schedules.sql"),
+    include_str!("../migrations/005_attachments.sql"),
     // Append here.
 ];
 
@@ -26,5 +27,9 @@ pub(crate) const TABLES: &[&str] = &[
     "acl_change",
     "inbox",
     "schedule",
+    "attachment",
+    "attachment_chunk",
+    "attachment_usage",
+    "imported_file",
     // Append here.
 ];

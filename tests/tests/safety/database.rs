@@ -254,7 +254,6 @@ fn data_files_are_private_in_an_existing_directory() {
             "hubbub.db-shm",
             "hubbub.db.lock",
             "store",
-            "files",
             "tls-key.pem",
             "operator.token",
         ] {

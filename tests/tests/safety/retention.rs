@@ -148,13 +148,15 @@ fn dead_letters_are_delivered_without_a_database() {
 fn an_omitted_attachment_budget_keeps_its_stored_value() {
     let disk = Store::Sqlite.disk().unwrap();
     run(&disk, &["--files", "100GiB"], &[]);
-    let large = disk.path().join("files/large.bin");
-    std::fs::create_dir_all(large.parent().unwrap()).unwrap();
-    // A sparse file above the default budget.
-    std::fs::File::create(&large).unwrap().set_len(2 << 30).unwrap();
+    // An attachment above the default budget.
+    disk.sql(
+        "INSERT INTO attachment (name, state, owner, created_ms, size, charged)
+        VALUES ('large.bin', 1, 'a7', unixepoch() * 1000, 0, 2 << 30)",
+    );
+    disk.sql("INSERT INTO attachment_usage VALUES ('a7', 2 << 30), ('*', 2 << 30)");
 
     disk.hub().start().http("PUT /ops", &["Filename: a.txt"], "small").ok();
-    assert!(large.exists());
+    assert_eq!(disk.sql("SELECT state FROM attachment WHERE name = 'large.bin'"), ["1"]);
 }
 
 #[test]

@@ -18,15 +18,14 @@ mod routes;
 mod web;
 
 pub use detect::{detect, refuse};
-pub use files::Files;
 pub use response::RESPONSES;
 
 use crate::config::Web;
+use crate::engine::attachments::{Attachments, MAX_FILE};
 use crate::net::connection::{Input, Protocol, LONG_UNIT};
 use crate::net::listener::Start;
-use crate::operations::{Caller, Check, Ongoing, Server, Slow};
+use crate::operations::{Caller, Check, ClientTask, Ongoing, Server};
 use credentials::Credentials;
-use files::MAX_FILE;
 use hubbub_hub::{Batch, Client, Farewell, UNNAMED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::notification::Attachment;
@@ -43,7 +42,7 @@ pub struct Site {
     /// Which web pages may use the hub, and under which name.
     pub web: Web,
     /// The files of messages, if any are kept.
-    pub files: Option<Arc<Files>>,
+    pub files: Option<Arc<Attachments>>,
     /// Starts the protocol of JSON lines, for WebSockets that speak it.
     pub lines: Start,
     /// Other protocols over WebSockets, by their name, which is their path and their subprotocol. They get the bytes of the
@@ -62,8 +61,8 @@ pub struct Http {
     stamp: u64,
     /// A password that is being checked. The request waits.
     check: Option<Check>,
-    /// A file that is being written to the disk. Its request waits.
-    upload: Option<Slow<Result<Attachment, Problem>>>,
+    /// A file that is being written to the database. Its request waits.
+    upload: Option<ClientTask<Result<Attachment, Problem>>>,
     ongoing: Ongoing,
     successor: Option<Box<dyn Protocol>>,
     /// When it received something last.

@@ -3,7 +3,7 @@
 
 use super::commands::{self, Arguments};
 use super::connect::{upgrade, Connect};
-use super::files::Download;
+use super::files::{Download, Upload};
 use super::ntfy::account;
 use super::ntfy::message;
 use super::ntfy::publication::{self, Publication};
@@ -12,7 +12,8 @@ use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, push_json, Response, TEXT};
 use super::{metrics, openapi, web, Answered, Http, Site};
-use crate::operations::{self, Asker, Call, Outcome, Slow};
+use crate::operations::{self, Asker, Call, ClientTask, Outcome};
+use bytes::Bytes;
 use hubbub_hub::Batch;
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
@@ -32,7 +33,7 @@ impl Http {
         let server = &self.site.server;
         let part = |at: usize| request.path.get(at).map(|part| &**part);
         match (request.method, part(0), part(1)) {
-            _ if request.is_upload() => self.authorize_upload(request)?,
+            _ if request.is_upload() => drop(self.authorize_upload(request)?),
             // Commands and the Matrix gateway name their channel in the body.
             (_, Some("v1"), _) => {}
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
@@ -51,14 +52,15 @@ impl Http {
         Ok(())
     }
 
-    /// Checks that the caller may write to the channel or person that an upload is for.
-    fn authorize_upload(&self, request: &Request<'_>) -> Answered {
+    /// Checks that the caller may write to the channel or person that an upload is for, and returns the channel.
+    fn authorize_upload(&self, request: &Request<'_>) -> Result<Option<String>, Problem> {
         let usage = || Refusal::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
         let Subject { kind, pattern } = request.in_query(&["for"]).ok_or_else(usage)?.parse()?;
         if kind == Kind::Service {
             return Err(usage().into());
         }
-        self.authorize_file(kind, &pattern)
+        self.authorize_file(kind, &pattern)?;
+        Ok((kind == Kind::Channel).then(|| pattern.to_string()))
     }
 
     /// Checks that the caller may store a file for a channel or a person.
@@ -157,7 +159,8 @@ impl Http {
             }
             _ if request.is_upload() => {
                 let name = request.parameter(publication::names("filename")).unwrap_or_default();
-                if let Some(attachment) = self.store_file(&name, &body, 0, request, batch)? {
+                let channel = self.authorize_upload(request)?;
+                if let Some(attachment) = self.store_file(&name, channel, &body, 0, request, batch)? {
                     batch.write(&self.client, 0, |out| push_json(&json!({"attachment": attachment}), out));
                 }
                 Ok(())
@@ -168,7 +171,7 @@ impl Http {
                 let files =
                     site.files.clone().ok_or_else(|| Problem::new(40401, "this server keeps no files"))?;
                 site.server.admit_public(&self.client, batch.now.instant)?;
-                self.successor = Some(Box::new(Download::start(&site.server, &self.client, files, name)?));
+                self.successor = Some(Box::new(Download::start(&site.server, &self.client, files, name)));
                 Ok(())
             }
             ("GET", [topics, "auth"]) => {
@@ -233,9 +236,11 @@ impl Http {
         let Publication { channel, text, mut headers, at, file, reply } = publication;
         let is_prepaid = file.is_some();
         if let Some((name, bytes)) = file {
-            self.authorize_file(Kind::Channel, server.authorize(&self.caller, &channel, batch.now)?.name())?;
+            let channel = server.authorize(&self.caller, &channel, batch.now)?.name().to_owned();
+            self.authorize_file(Kind::Channel, &channel)?;
             let message_bytes = text.len() + json!(headers).to_string().len();
-            let Some(kept) = self.store_file(&name, &bytes, message_bytes, request, batch)? else {
+            let Some(kept) = self.store_file(&name, Some(channel), &bytes, message_bytes, request, batch)?
+            else {
                 return Ok(());
             };
             headers.insert("attachment".to_owned(), serde_json::to_string(&kept).unwrap_or_default().into());
@@ -309,12 +314,14 @@ impl Http {
     fn store_file(
         &mut self,
         name: &str,
+        channel: Option<String>,
         bytes: &[u8],
         message_bytes: usize,
         request: &Request<'_>,
         batch: &Batch,
     ) -> Result<Option<Attachment>, Problem> {
         let Site { server, files, .. } = &*self.site;
+        server.engine()?;
         let files = files.clone().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
         if let Some(upload) = self.upload.take() {
             return match upload.take() {
@@ -325,13 +332,18 @@ impl Http {
                 }
             };
         }
-        files.check(bytes.len())?;
+        if bytes.len() > files.budget {
+            return Err(Problem::new(41301, format!("this server has {} bytes for files", files.budget)));
+        }
         self.caller.spend(1, || name.len() + bytes.len() + message_bytes, batch.now)?;
-        let (url, owner) = (self.url(request), self.client.tenant());
-        let (name, bytes) = (name.to_owned(), bytes.to_owned());
-        self.upload = Some(Slow::start(&server.services.pool, &self.client, move || {
-            files.keep(&name, &bytes, &url, owner)
-        })?);
+        let upload = Upload {
+            name: name.to_owned(),
+            channel,
+            content: Bytes::copy_from_slice(bytes),
+            base_url: self.url(request),
+            tenant: self.client.tenant(),
+        };
+        self.upload = Some(ClientTask::spawn(&self.client, upload.store(files)));
         Ok(None)
     }
 

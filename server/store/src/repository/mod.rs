@@ -1,5 +1,6 @@
 //! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
 
+pub mod attachment;
 pub mod inbox;
 pub mod peers;
 pub mod queue;
@@ -10,6 +11,7 @@ use crate::{Error, Sql};
 /// Deletes the rows that belong to a channel. Runs in the transaction that deletes the channel.
 pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     queue::delete_by_channel(sql, channel)?;
+    attachment::delete_by_channel(sql, channel)?;
     Ok(())
 }
 

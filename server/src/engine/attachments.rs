@@ -1,0 +1,231 @@
+//! Attachments in the database: uploads within a budget, reads in chunks, and expiry. Callers authorize.
+
+use super::Engine;
+use crate::rt;
+use crate::store::Store;
+use bytes::Bytes;
+use hubbub_hub::quota::Tenant;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
+use hubbub_store::{repository, Error, Sql};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The maximum size of an attachment in bytes.
+pub const MAX_FILE: usize = 16 << 20;
+/// How long an attachment is stored unless it is evicted, in milliseconds.
+pub const RETENTION_MS: i64 = 7 * 86_400_000;
+/// The bytes that an attachment is charged at least: one database page.
+pub const MIN_CHARGE: usize = 4 << 10;
+/// The age at which an incomplete attachment is an orphan, in milliseconds. A guess: writing one takes a second.
+const MAX_UPLOAD_MS: i64 = 10 * 60_000;
+/// How often expired attachments are looked for. A guess.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// How long expiry pauses after the database clock has jumped ahead, so that an operator can correct it.
+const PAUSE_AFTER_JUMP: Duration = Duration::from_secs(3_600);
+
+/// The attachments of the hub. All methods fail with `storage` if the database is unavailable.
+pub struct Attachments {
+    /// The bytes that all attachments may have together.
+    pub budget: usize,
+    store: Arc<Store>,
+    /// Held while a chunk is written or purged, so that concurrent uploads do not make one group commit long.
+    writing: futures::lock::Mutex<()>,
+}
+
+/// The position of a reader in an attachment.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadCursor {
+    id: i64,
+    offset: usize,
+    /// The size of the attachment in bytes.
+    pub size: usize,
+}
+
+impl ReadCursor {
+    /// Returns whether the whole attachment was read.
+    pub fn is_at_end(self) -> bool {
+        self.offset >= self.size
+    }
+}
+
+/// A chunk and the position after it, or `None` if the attachment does not exist any more.
+pub type Chunk = Option<(Vec<u8>, ReadCursor)>;
+
+impl Attachments {
+    /// Returns the attachments in an engine's database.
+    pub fn new(engine: &Engine, budget: usize) -> Attachments {
+        Attachments { budget, store: engine.store.clone(), writing: futures::lock::Mutex::new(()) }
+    }
+
+    /// Stores an attachment under a unique name, and returns when it expires, in milliseconds since the Unix epoch.
+    ///
+    /// It evicts the oldest attachments of `tenant` if necessary. If the future is dropped, the incomplete one expires.
+    ///
+    /// # Errors
+    /// `too-large` if it exceeds the tenant's quota.
+    pub async fn put(
+        &self,
+        name: String,
+        channel: Option<String>,
+        content: Bytes,
+        tenant: Tenant,
+    ) -> Result<i64, Refusal> {
+        let (budget, size) = (self.budget, content.len());
+        let reserve = self.store.transact_relaxed(move |sql| {
+            let (owner, charged) = (owner(tenant), size.max(MIN_CHARGE.min(budget)));
+            let Some(victims) = victims(sql, tenant, charged, budget)? else { return Ok(None) };
+            attachment::delete(sql, &victims)?;
+            let (channel, created_ms) = (channel.as_deref(), repository::now_ms(sql)?);
+            let new = NewAttachment { name: &name, channel, owner: &owner, created_ms, size, charged };
+            Ok(Some((attachment::create(sql, new)?, created_ms, attachment::needs_purge(sql)?)))
+        });
+        let Some((id, created_ms, needs_purge)) = reserve.await? else {
+            return Err(Refusal::new(
+                Code::TooLarge,
+                "this file exceeds your storage quota; send a smaller one",
+            ));
+        };
+
+        match self.write(id, content, needs_purge).await {
+            Ok(true) => Ok(created_ms + RETENTION_MS),
+            Ok(false) => Err(Refusal::new(
+                Code::Storage,
+                "the file was evicted or deleted during its upload; send it again",
+            )),
+            Err(refusal) => {
+                // If this fails too, the attachment expires.
+                drop(self.store.transact_relaxed(move |sql| attachment::delete(sql, &[id])));
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Reads the first chunk of an attachment for the tenant with this id.
+    pub async fn open(&self, name: String, tenant: u64) -> Result<Chunk, Refusal> {
+        let read = self.store.query(tenant, move |sql| match attachment::find(sql, &name, RETENTION_MS)? {
+            Some((id, size)) => read_chunk(sql, ReadCursor { id, offset: 0, size }),
+            None => Ok(None),
+        });
+        read.await
+    }
+
+    /// Reads the next chunk of an attachment for the tenant with this id.
+    pub async fn read(&self, cursor: ReadCursor, tenant: u64) -> Result<Chunk, Refusal> {
+        self.store.query(tenant, move |sql| read_chunk(sql, cursor)).await
+    }
+
+    /// Removes expired, orphaned and deleted attachments for as long as the server runs. Writes only if there are any.
+    pub async fn clean_up(&self) {
+        let (mut previous, mut paused_until) = (None::<(Instant, i64)>, Instant::now());
+        loop {
+            let now = Instant::now();
+            let read = self.store.query(Tenant::default().id, |sql| {
+                let expired = attachment::expired(sql, RETENTION_MS, MAX_UPLOAD_MS)?;
+                Ok((expired, attachment::needs_purge(sql)?, repository::now_ms(sql)?))
+            });
+            if let Ok((mut expired, needs_purge, now_ms)) = read.await {
+                let drift_ms =
+                    |(then, then_ms): (Instant, i64)| now_ms - then_ms - (now - then).as_millis() as i64;
+                if previous.replace((now, now_ms)).map_or(0, drift_ms) > CLEANUP_INTERVAL.as_millis() as i64 {
+                    paused_until = now + PAUSE_AFTER_JUMP;
+                }
+                if now < paused_until {
+                    expired.clear();
+                }
+                if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {
+                    // There may be more. The pause also lets another server finish with the rows that it has locked.
+                    rt::sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            }
+            rt::sleep(CLEANUP_INTERVAL).await;
+        }
+    }
+
+    /// Writes all chunks, and completes the attachment. Returns false if it was deleted in the meantime.
+    async fn write(&self, id: i64, content: Bytes, needs_purge: bool) -> Result<bool, Refusal> {
+        // Deleted attachments count towards no quota, so they go first.
+        if needs_purge {
+            self.purge().await?;
+        }
+        for offset in (0..content.len()).step_by(CHUNK) {
+            let chunk = content.slice(offset..content.len().min(offset + CHUNK));
+            let _turn = self.writing.lock().await;
+            if !self
+                .store
+                .transact_relaxed(move |sql| attachment::write_chunk(sql, id, offset, &chunk))
+                .await?
+            {
+                return Ok(false);
+            }
+        }
+        // This fsync also covers the chunks, which precede it in the log.
+        self.store.transact(move |sql| attachment::complete(sql, id)).await
+    }
+
+    async fn remove(&self, ids: Vec<i64>) -> Result<(), Refusal> {
+        self.store.transact_relaxed(move |sql| attachment::delete(sql, &ids)).await?;
+        self.purge().await
+    }
+
+    async fn purge(&self) -> Result<(), Refusal> {
+        loop {
+            let _turn = self.writing.lock().await;
+            if !self.store.transact_relaxed(|sql| attachment::purge(sql)).await? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Returns the owner that a tenant's attachments are charged to. All unlimited tenants share one.
+pub fn owner(tenant: Tenant) -> String {
+    if tenant.is_limited() { tenant } else { Tenant::default() }.to_string()
+}
+
+/// Selects the oldest attachments of `tenant` whose eviction makes room for `bytes` more. Only unlimited tenants go on to
+/// those of others. Returns `None` if that would not be enough.
+fn victims(
+    sql: &mut dyn Sql,
+    tenant: Tenant,
+    bytes: usize,
+    budget: usize,
+) -> Result<Option<Vec<i64>>, Error> {
+    let owner = owner(tenant);
+    let (used, held) = (attachment::lock_usage(sql)?, attachment::usage(sql, &owner)?);
+    let fits = |freed: usize| {
+        let used = used.saturating_sub(freed);
+        used + bytes <= budget && tenant.may_hold(held.saturating_sub(freed) + bytes, used, budget)
+    };
+    if !fits(if tenant.is_limited() { held } else { used }) {
+        return Ok(None);
+    }
+
+    let (mut victims, mut freed) = (Vec::new(), 0);
+    let sources = [attachment::oldest_of, attachment::oldest_of_others];
+    for next_page in &sources[..if tenant.is_limited() { 1 } else { 2 }] {
+        let mut after = (i64::MIN, 0);
+        while !fits(freed) {
+            let page = next_page(sql, &owner, after)?;
+            let Some(last) = page.last() else { break };
+            after = last.cursor;
+            for candidate in page {
+                if !fits(freed) {
+                    victims.push(candidate.cursor.1);
+                    freed += candidate.charged;
+                }
+            }
+        }
+    }
+    Ok(fits(freed).then_some(victims))
+}
+
+fn read_chunk(sql: &mut dyn Sql, cursor: ReadCursor) -> Result<Chunk, Error> {
+    if cursor.is_at_end() {
+        return Ok(Some((Vec::new(), cursor)));
+    }
+    let Some(chunk) = attachment::read_chunk(sql, cursor.id, cursor.offset)? else { return Ok(None) };
+    let offset = cursor.offset + chunk.len();
+    Ok(Some((chunk, ReadCursor { offset, ..cursor })))
+}

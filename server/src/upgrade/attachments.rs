@@ -1,0 +1,104 @@
+//! Imports the directory `files`, in which earlier versions stored attachments.
+
+use crate::engine::attachments::{self, MAX_FILE, MIN_CHARGE, RETENTION_MS};
+use anyhow::Context;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::Now;
+use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
+use hubbub_store::{Database, Durability, Error, Sql};
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+/// Copies the unexpired attachments of a data directory to the database, and returns their number.
+///
+/// They keep their URLs, owners and expiry, and the originals are not changed. A file is imported once, even if its
+/// attachment is deleted later, and an interrupted import can be repeated.
+pub fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyhow::Result<usize> {
+    let directory = data_dir.join("files");
+    let files = match scan(&directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        files => files.with_context(|| format!("cannot read {}", directory.display()))?,
+    };
+
+    let (mut reader, mut imported) = (database.reader()?, 0);
+    for file in files {
+        if !attachment::is_imported(&mut *reader, &file.name)? {
+            let path = directory.join(&file.name);
+            let content = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            import(database, &file, &content).with_context(|| format!("cannot import {}", path.display()))?;
+            imported += 1;
+        }
+    }
+    if imported > 0 {
+        database.sync()?;
+    }
+    Ok(imported)
+}
+
+struct File {
+    name: String,
+    age: Duration,
+    owner: Tenant,
+}
+
+/// Lists the unexpired attachments, oldest first. An empty file `NAME@TENANT` records the owner of `NAME`.
+fn scan(directory: &Path) -> io::Result<Vec<File>> {
+    let is_word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let (mut files, mut owners) = (Vec::new(), HashMap::new());
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let (Ok(metadata), Ok(name)) = (entry.metadata(), entry.file_name().into_string()) else { continue };
+        let age = metadata.modified()?.elapsed().unwrap_or_default();
+        if let Some((name, owner)) = name.split_once('@') {
+            owners.extend(Tenant::parse(owner).map(|owner| (name.to_owned(), owner)));
+        } else if name.split_once('.').is_some_and(|(id, extension)| is_word(id) && is_word(extension))
+            && metadata.is_file()
+            && metadata.len() <= MAX_FILE as u64
+            && age.as_millis() < RETENTION_MS as u128
+        {
+            files.push(File { name, age, owner: Tenant::default() });
+        }
+    }
+
+    for file in &mut files {
+        file.owner = owners.remove(&file.name).unwrap_or_default();
+    }
+    files.sort_by_key(|file| std::cmp::Reverse(file.age));
+    Ok(files)
+}
+
+/// Imports one file, in one transaction per chunk because other servers may be running.
+fn import(database: &mut dyn Database, file: &File, content: &[u8]) -> anyhow::Result<()> {
+    let new = NewAttachment {
+        name: &file.name,
+        channel: None,
+        owner: &attachments::owner(file.owner),
+        // Until it is complete, an older time would make it an orphan.
+        created_ms: Now::read().unix_ms,
+        size: content.len(),
+        charged: content.len().max(MIN_CHARGE),
+    };
+    let id = transact(database, |sql| {
+        attachment::delete_by_name(sql, &file.name)?;
+        attachment::create(sql, new)
+    })?;
+    for (n, chunk) in content.chunks(CHUNK).enumerate() {
+        transact(database, |sql| attachment::write_chunk(sql, id, n * CHUNK, chunk))?;
+    }
+    let created_ms = new.created_ms - file.age.as_millis() as i64;
+    let is_complete = transact(database, |sql| attachment::complete_import(sql, id, created_ms))?;
+    anyhow::ensure!(is_complete, "another process has deleted the incomplete copy");
+    Ok(())
+}
+
+fn transact<T>(
+    database: &mut dyn Database,
+    work: impl FnOnce(&mut dyn Sql) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mut transaction = database.begin(Durability::Soon, &[])?;
+    let output = work(&mut *transaction)?;
+    transaction.commit()?;
+    Ok(output)
+}

@@ -1,0 +1,192 @@
+//! Attachments, stored in chunks so that no transaction is long.
+//!
+//! An attachment is [`create`]d, written one chunk per transaction, and visible once it is [`complete`]. Deleting it hides it
+//! and releases its quota at once; [`purge`] removes its chunks later.
+
+use crate::{Error, Param, Row, Sql};
+use std::collections::BTreeMap;
+
+/// The maximum size of a chunk in bytes.
+pub const CHUNK: usize = 256 << 10;
+/// The owner in `attachment_usage` whose row counts all attachments. Locking it serializes all changes of usage.
+const TOTAL: &str = "*";
+
+/// An attachment to create.
+#[derive(Debug, Clone, Copy)]
+pub struct NewAttachment<'a> {
+    /// The last segment of its URL.
+    pub name: &'a str,
+    /// The channel whose deletion deletes it.
+    pub channel: Option<&'a str>,
+    /// The tenant that it is charged to.
+    pub owner: &'a str,
+    /// When it was uploaded, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// Its size in bytes.
+    pub size: usize,
+    /// The bytes that it counts towards quotas.
+    pub charged: usize,
+}
+
+/// A candidate for eviction.
+#[derive(Debug, Clone, Copy)]
+pub struct Candidate {
+    /// Its creation time and id, which candidates are sorted by.
+    pub cursor: (i64, i64),
+    /// The bytes that it counts towards quotas.
+    pub charged: usize,
+}
+
+/// Locks the usage until the transaction ends, and returns the charged bytes of all attachments.
+pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
+    let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, 0)
+        ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes RETURNING bytes";
+    sql.query_one(upsert, &[&TOTAL])?.get(0)
+}
+
+/// Returns the charged bytes of an owner's attachments.
+pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
+    sql.query_opt("SELECT bytes FROM attachment_usage WHERE owner = $1", &[&owner])?
+        .map_or(Ok(0), |row| row.get(0))
+}
+
+/// Creates an incomplete attachment without checking quotas, and returns its id.
+pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
+    let NewAttachment { name, channel, owner, created_ms, size, charged } = new;
+    let charge = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, $2)
+        ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
+    sql.execute_many(
+        charge,
+        &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(charged as i64)]),
+    )?;
+
+    let insert = "INSERT INTO attachment (name, channel, owner, created_ms, size, charged)
+        VALUES ($1, $2, $3, $4, $5, $6) RETURNING id";
+    sql.query_one(insert, &[&name, &channel, &owner, &created_ms, &size, &charged])?.get(0)
+}
+
+/// Writes at most [`CHUNK`] bytes at an offset. Returns false if the attachment was deleted.
+pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Result<bool, Error> {
+    let insert = "INSERT INTO attachment_chunk (attachment, start, data)
+        SELECT id, $2, $3 FROM attachment WHERE id = $1 AND state = 0";
+    Ok(sql.execute(insert, &[&id, &offset, &data])? > 0)
+}
+
+/// Makes an attachment visible. Returns false if it was deleted.
+pub fn complete(sql: &mut dyn Sql, id: i64) -> Result<bool, Error> {
+    Ok(sql.execute("UPDATE attachment SET state = 1 WHERE id = $1 AND state = 0", &[&id])? > 0)
+}
+
+/// Returns the id and size of a complete attachment that is younger than `max_age_ms`.
+pub fn find(sql: &mut dyn Sql, name: &str, max_age_ms: i64) -> Result<Option<(i64, usize)>, Error> {
+    let select =
+        "SELECT id, size FROM attachment WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
+    sql.query_opt(select, &[&name, &max_age_ms])?.map(|row| Ok((row.get(0)?, row.get(1)?))).transpose()
+}
+
+/// Returns the chunk that starts at an offset, unless it was purged.
+pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Vec<u8>>, Error> {
+    let select = "SELECT data FROM attachment_chunk WHERE attachment = $1 AND start = $2";
+    sql.query_opt(select, &[&id, &offset])?.map(|row| row.get(0)).transpose()
+}
+
+/// Returns the next few attachments of `owner` after a [`Candidate::cursor`], oldest first.
+pub fn oldest_of(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
+    let select = "SELECT created_ms, id, charged FROM attachment
+        WHERE owner = $1 AND state < 2 AND (created_ms, id) > ($2, $3) ORDER BY created_ms, id LIMIT 64";
+    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(candidate).collect()
+}
+
+/// Like [`oldest_of`], for the complete attachments of all other owners.
+pub fn oldest_of_others(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
+    let select = "SELECT created_ms, id, charged FROM attachment
+        WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3) ORDER BY created_ms, id LIMIT 64";
+    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(candidate).collect()
+}
+
+/// Returns the ids of some attachments that are older than `max_age_ms`, or still incomplete after `max_upload_ms`.
+pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result<Vec<i64>, Error> {
+    let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
+        UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1 LIMIT 500";
+    ids(sql.query(select, &[&max_age_ms, &max_upload_ms])?)
+}
+
+/// Deletes attachments, and releases their quota.
+pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+    lock_usage(sql)?;
+    let update =
+        "UPDATE attachment SET state = 2, name = NULL WHERE id = ANY($1) AND state <> 2 RETURNING owner, charged";
+    let rows = sql.query(update, &[&ids])?;
+    let mut released = BTreeMap::<&str, i64>::new();
+    for row in &rows {
+        for owner in [TOTAL, row.get(0)?] {
+            *released.entry(owner).or_default() += row.get::<i64>(1)?;
+        }
+    }
+
+    let release = "UPDATE attachment_usage SET bytes = bytes - $2 WHERE owner = $1";
+    let params = released.iter().map(|(owner, bytes)| vec![Param::Text(owner), Param::Int(*bytes)]);
+    sql.execute_many(release, &params.collect::<Vec<_>>())?;
+    let owners: Vec<String> =
+        released.into_keys().filter(|owner| *owner != TOTAL).map(str::to_owned).collect();
+    sql.execute("DELETE FROM attachment_usage WHERE owner = ANY($1) AND bytes <= 0", &[&owners]).map(drop)
+}
+
+/// Deletes the attachment with this name, if there is one.
+pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
+    let ids = ids(sql.query("SELECT id FROM attachment WHERE name = $1", &[&name])?)?;
+    delete(sql, &ids)
+}
+
+pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    let ids = ids(sql.query("SELECT id FROM attachment WHERE channel = $1 AND state < 2", &[&channel])?)?;
+    delete(sql, &ids)
+}
+
+/// Returns whether [`purge`] has work.
+pub fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
+    Ok(sql.query_opt("SELECT id FROM attachment WHERE state = 2 LIMIT 1", &[])?.is_some())
+}
+
+/// Removes at most 4 MiB of deleted attachments. Returns whether there may be more.
+pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
+    let select =
+        "SELECT id FROM attachment WHERE state = 2 ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
+    let ids = ids(sql.query(select, &[])?)?;
+    if ids.is_empty() {
+        return Ok(false);
+    }
+
+    let chunks = "DELETE FROM attachment_chunk WHERE (attachment, start) IN
+        (SELECT attachment, start FROM attachment_chunk WHERE attachment = ANY($1) LIMIT 16)";
+    sql.execute(chunks, &[&ids])?;
+    let empty = "DELETE FROM attachment WHERE id = ANY($1)
+        AND NOT EXISTS (SELECT 1 FROM attachment_chunk WHERE attachment_chunk.attachment = attachment.id)";
+    sql.execute(empty, &[&ids])?;
+    Ok(true)
+}
+
+/// Returns whether a file of an earlier version was imported. Its attachment may have been deleted since.
+pub fn is_imported(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
+    Ok(sql.query_opt("SELECT name FROM imported_file WHERE name = $1", &[&name])?.is_some())
+}
+
+/// Like [`complete`] for a file of an earlier version. Backdates it, and records that it was imported.
+pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bool, Error> {
+    let record = "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0
+        ON CONFLICT DO NOTHING";
+    sql.execute(record, &[&id])?;
+    let update = "UPDATE attachment SET state = 1, created_ms = $2 WHERE id = $1 AND state = 0";
+    Ok(sql.execute(update, &[&id, &created_ms])? > 0)
+}
+
+fn ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+fn candidate(row: &Row) -> Result<Candidate, Error> {
+    Ok(Candidate { cursor: (row.get(0)?, row.get(1)?), charged: row.get(2)? })
+}

@@ -1,0 +1,112 @@
+//! Attachments are in the database: every server serves them, and backups contain them.
+
+use hubbub_tests::http::head;
+use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Disk, Hub, Program};
+use std::fs::{self, File};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+on_every_store!(
+    an_attachment_outlives_its_server_but_not_its_channel,
+    expired_and_incomplete_attachments_are_hidden_and_removed,
+    the_directory_of_an_earlier_version_is_imported_once,
+);
+
+/// Returns content whose chunks all differ.
+fn content(size: usize) -> Vec<u8> {
+    (0..size).map(|n| (n % 251) as u8).collect()
+}
+
+/// Publishes a file, and returns its name.
+fn upload(hub: &Hub, channel: &str, content: &[u8]) -> String {
+    let sent = hub.http(&format!("PUT /{channel}"), &["Filename: a"], content).ok();
+    sent["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
+}
+
+/// Returns a file, or `None` if the status is 404.
+fn download(hub: &Hub, name: &str) -> Option<Vec<u8>> {
+    let mut socket = hub.socket();
+    socket.send(format!("GET /file/{name} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    let head = head(&mut socket);
+    assert!(head.contains("200 OK") || head.contains("404 Not Found"), "{head}");
+    head.contains("200 OK").then(|| socket.rest())
+}
+
+fn an_attachment_outlives_its_server_but_not_its_channel(disk: &Disk) {
+    let hub = disk.hub().start();
+    hub.operator().ask("create ops").ok();
+    let files = [("ops", 600_000), ("dev", 256 << 10), ("dev", 0)]
+        .map(|(channel, size)| (upload(&hub, channel, &content(size)), content(size)));
+    hub.kill();
+    assert!(!disk.path().join("files").exists());
+    assert_eq!(disk.sql("SELECT count(*), max(length(data)) FROM attachment_chunk"), ["4|262144"]);
+
+    let hub = disk.hub_named("beta").start();
+    assert!(files.iter().all(|(name, content)| download(&hub, name).as_ref() == Some(content)));
+    hub.operator().ask("delete ops").ok();
+    wait::until("the deletion", || download(&hub, &files[0].0).is_none().then_some(()));
+    assert!(download(&hub, &files[1].0).is_some());
+
+    // An upload purges deleted chunks before it adds its own.
+    upload(&hub, "dev", b"x");
+    assert_eq!(disk.sql("SELECT count(*) FROM attachment_chunk"), ["2"]);
+    assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), [((256 + 4 + 4) << 10).to_string()]);
+}
+
+fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Disk) {
+    let hub = disk.hub().start();
+    let names = [(); 3].map(|()| upload(&hub, "ops", b"x"));
+    let [expired, orphan, _] = &names;
+    disk.sql(&format!("UPDATE attachment SET created_ms = created_ms - 604800000 WHERE name = '{expired}'"));
+    disk.sql(&format!(
+        "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0 WHERE name = '{orphan}'"
+    ));
+    assert_eq!(names.each_ref().map(|name| download(&hub, name).is_some()), [false, false, true]);
+    hub.kill();
+
+    let _hub = disk.hub().start();
+    let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
+    wait::until("the cleanup", || (disk.sql(rows) == ["1|1"]).then_some(()));
+    assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), ["4096"]);
+}
+
+fn the_directory_of_an_earlier_version_is_imported_once(disk: &Disk) {
+    let directory = disk.path().join("files");
+    fs::create_dir(&directory).unwrap();
+    let names = ["expired.bin", "older.bin", "newer.bin"];
+    for (name, days) in names.into_iter().zip([8, 2, 1]) {
+        fs::write(directory.join(name), content(300_000)).unwrap();
+        let modified = SystemTime::now() - Duration::from_secs(days * 86_400);
+        File::open(directory.join(name)).unwrap().set_modified(modified).unwrap();
+    }
+    fs::write(directory.join("newer.bin@a0000000000000007"), "").unwrap();
+    let served = |hub: &Hub| names.map(|name| download(hub, name) == Some(content(300_000)));
+
+    let hub = disk.hub().args(["--files", "700KiB"]).start();
+    assert_eq!(served(&hub), [false, true, true]);
+    assert_eq!(disk.sql("SELECT name FROM attachment WHERE owner = 'a0000000000000007'"), ["newer.bin"]);
+    upload(&hub, "ops", &content(300_000));
+    hub.kill();
+
+    assert_eq!(served(&disk.hub().start()), [false, false, true]);
+    assert_eq!(fs::read_dir(directory).unwrap().count(), 4);
+}
+
+#[test]
+fn every_server_serves_an_attachment() {
+    let cluster = Cluster::start(2);
+    let name = upload(cluster.hub(0), "ops", &content(300_000));
+    assert!(download(cluster.hub(1), &name) == Some(content(300_000)));
+}
+
+#[test]
+fn a_backup_contains_attachments() {
+    let (hub, restored) = (Hub::start(), tempfile::tempdir().unwrap());
+    let name = upload(&hub, "ops", &content(300_000));
+    let mut backup = Command::new(binaries::hubbubd());
+    backup.arg("backup").arg(restored.path().join("hubbub.db")).arg("--data-dir").arg(hub.data_dir());
+    Program::start(backup).finish().ok();
+
+    let hub = hub::builder().data_dir(restored.path()).start();
+    assert!(download(&hub, &name) == Some(content(300_000)));
+}
