@@ -11,12 +11,12 @@ use crate::config::{Config, JoinAddr, StoreConfig};
 use crate::control::{self, Serving};
 use crate::data_dir::Marker;
 use crate::engine;
+use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::order;
 use crate::protocols::Protocols;
-use crate::queues;
 use crate::reload::Reload;
 use crate::rt;
 use crate::scheduler;
@@ -46,8 +46,6 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 const LEAVING: Duration = Duration::from_secs(1);
 /// The longest wait for a time of the wall clock. A guess: somebody may set the clock, or the machine may sleep.
 const LOOK_AT_CLOCK: Duration = Duration::from_secs(60);
-/// The delay before retrying dead letters that could not be committed. A guess.
-const DEAD_LETTER_RETRY: Duration = Duration::from_secs(1);
 
 /// Serves until it is told to stop, and has stopped.
 ///
@@ -81,7 +79,6 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     if is_shared {
         store::restore(&*database, &policy, hub).map_err(explain)?;
         store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(explain)?;
-        queues::restore(&*database, hub, now).map_err(explain)?;
     }
     let store = Arc::new(Store::start(database, home.as_deref().map(Marker::new), hub).map_err(explain)?);
     let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
@@ -114,8 +111,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         rt::spawn(server.acl.clone().follow(engine.clone()));
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }
-    rt::spawn(queues::keep(writer.clone(), server.services.clone(), is_shared.then(|| store.clone())));
-    rt::spawn(publish_dead_letters(server.clone(), writer.clone()));
+    let groups = GroupTasks::start(&server, &writer).await.context("cannot load the consumer groups")?;
     if let Some(tls) = &listener.tls {
         rt::spawn(tls.clone().keep_current());
         let _ = server.cluster.tls.set(tls.clone());
@@ -137,8 +133,11 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
             joining::linked(&shell, &expected, &config.cluster).await;
+            if let Some(groups) = &groups {
+                groups.on_linked().await;
+            }
             if let Some(watch) = watch {
-                // Not before the links: the groups on other servers are to get what applications publish.
+                // Not before the links: queue groups on other servers are to get what applications publish.
                 let (store, hub, access) = (store.clone(), hub.clone(), server.access.clone());
                 rt::unblock(move || order::watch(watch, &store, &hub, access))
                     .await
@@ -178,14 +177,15 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     shell.drain();
     protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
-    rt::before(deadline, flush_dead_letters(&server)).await;
+    if let Some(groups) = groups {
+        rt::before(deadline.max(Instant::now() + LEAVING), groups.stop()).await;
+    }
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
     if let Ok(engine) = server.engine() {
         server.acl.save_uses(engine);
     }
     // Nothing changes any more.
-    queues::save_all(hub, &store);
     if hub.values.has_unsaved() {
         store.save_values(None);
     }
@@ -466,33 +466,6 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
             Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())
         });
         rt::before(Instant::now() + left.min(LOOK_AT_CLOCK), changed).await;
-    }
-}
-
-/// Moves jobs that are out of attempts to their dead letter channels.
-async fn publish_dead_letters(server: Arc<Server>, writer: Arc<Writer>) {
-    loop {
-        let job_failed = server.hub.queues.job_failed.listen();
-        let mut commits = Vec::new();
-        for group in server.groups_with_failed_jobs() {
-            let mut batch = Batch::new(Now::read());
-            commits.push(server.publish_dead_letters(group, &mut batch));
-            writer.finish(batch).await;
-            rt::turn_of_long_work().await;
-        }
-
-        if commits.is_empty() {
-            job_failed.await;
-        } else if join_all(commits).await.iter().any(Result::is_err) {
-            rt::sleep(DEAD_LETTER_RETRY).await;
-        }
-    }
-}
-
-/// Waits until all failed jobs have become dead letters, so that a restart does not deliver them again.
-async fn flush_dead_letters(server: &Server) {
-    while !server.groups_with_failed_jobs().is_empty() {
-        rt::sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -182,6 +182,8 @@ verbs! {
         [req("delivery", Word), opt("delay", Word)] Nothing;
     Working "working" [] "DELIVERY" "ask for more time for a message of a group with ack=on" [req("delivery", Word)] Nothing;
     Groups "groups" ["list groups"] "" "list the groups with ack=on, and how many messages wait in them" [] Something;
+    Group "group" [] "delete|retry GROUP CHANNEL" "delete a group with ack=on and its jobs, or give its dead letters to its members again"
+        [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)] Read(Channel);
     Who "who" ["names"] "CHANNEL" "list who receives a channel's messages" [req("channel", Word)] Read(Channel);
     Msg "msg" [] "NAME TEXT…" "send a message to one client"
         [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Person);

@@ -66,8 +66,8 @@ pub const MAX_CLOSED_CLIENTS: usize = 10_000;
 pub const MAX_OPEN_QUESTIONS: u32 = 16;
 /// Groups of one channel or pattern; over it: `too-many`. A guess: each message costs one choice per group.
 pub const MAX_GROUPS: usize = 256;
-/// Groups with acknowledgement on one server; over it: `too-many`. A guess: each has a queue, and all are looked at some
-/// times a second.
+/// Consumer groups with acknowledgement on a hub; over it: `too-many`. With accounts, the last tenth is reserved for admins.
+/// A guess: every server caches all of them.
 pub const MAX_QUEUES: usize = 1_000;
 /// Consumer groups with acknowledgement that one account may own. Admins are exempt.
 pub const MAX_QUEUES_PER_ACCOUNT: usize = MAX_QUEUES / 10;

@@ -159,15 +159,9 @@ fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk)
     let first = start();
     drop(member(&first));
     let wanted = publish(std::slice::from_ref(&first));
-    wait_rows(disk, "legacy_job", JOBS);
+    assert_eq!(count_jobs(disk), JOBS);
     first.kill();
     let mut second = start();
-    // Until the recovery from the crash is saved, the next start repeats it, and may redeliver acknowledged jobs.
-    wait_rows(
-        disk,
-        "legacy_job JOIN message USING (place), legacy_queue AS queue WHERE place > queue.seen",
-        0,
-    );
     let mut bob = member(&second);
     let mut done = BTreeSet::new();
     while done.len() < JOBS / 2 {
@@ -191,7 +185,6 @@ fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once(disk: &Disk)
     let first = start();
     first.client(Encoding::Json).ask("create jobs keep=1h").ok();
     drop(member(&first));
-    wait_rows(disk, "legacy_queue", 1);
     let wanted = publish(std::slice::from_ref(&first));
     first.kill();
     let second = start();
@@ -202,11 +195,8 @@ fn a_kept_channel_loses_no_job_even_if_the_server_is_killed_at_once(disk: &Disk)
     bob.nothing_more();
 }
 
-/// Waits until a table of the database has so many rows.
-fn wait_rows(disk: &Disk, table: &str, rows: usize) {
-    wait::until(&format!("the rows of {table} on disk"), || {
-        (disk.sql(&format!("SELECT count(*) FROM {table}")) == [rows.to_string()]).then_some(())
-    });
+fn count_jobs(disk: &Disk) -> usize {
+    disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)")[0].parse().unwrap()
 }
 
 #[test]
@@ -221,7 +211,7 @@ fn jobs_of_a_killed_server_are_done_when_it_is_back() {
     cluster.terminate(0);
     cluster.restart_in_place(0);
     let mut done = BTreeSet::new();
-    // If the servers are linked again, this still counts. Otherwise the job comes once more.
+    // The lease belongs to the member's server, so the restart has not ended it.
     ack(&mut bob, &held);
     while done.len() < JOBS {
         let job = next(&mut bob);
@@ -229,6 +219,28 @@ fn jobs_of_a_killed_server_are_done_when_it_is_back() {
         done.insert(data(&job));
     }
     assert_eq!(done, wanted);
+}
+
+#[test]
+fn only_the_leases_of_a_killed_server_expire() {
+    let mut cluster = Cluster::joined(2);
+    let mut publisher = cluster.client(1, Encoding::Json);
+    let mut holder = |at: usize, data: &str| {
+        let mut client = cluster.client(at, Encoding::Json);
+        client.ask("subscribe jobs group=workers ack=on wait=1d").ok();
+        publisher.ask(&format!("publish jobs {data}")).ok();
+        let job = next(&mut client);
+        (client, job)
+    };
+    let ((mut survivor, slow), _victim) = (holder(1, "slow"), holder(0, "stranded"));
+    let mut bob = member(cluster.hub(1));
+    assert_eq!(publisher.ask("groups").json()["groups"][0]["members"], 3);
+    cluster.kill(0);
+
+    // The older lease would have expired first.
+    let job = next(&mut bob);
+    assert_eq!((data(&job).as_str(), job.get("attempt").as_u64()), ("stranded", Some(2)));
+    ack(&mut survivor, &slow);
 }
 
 fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
@@ -241,7 +253,7 @@ fn a_flood_is_kept_while_the_workers_are_away(disk: &Disk) {
     program.finish().ok();
     let groups = hub.client(Encoding::Json).ask("groups").json()["groups"].clone();
     assert_eq!(groups[0]["waiting"], LINES);
-    wait_rows(disk, "legacy_job", LINES);
+    assert_eq!(count_jobs(disk), LINES);
 }
 
 #[test]

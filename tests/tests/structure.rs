@@ -20,7 +20,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("engine", &["access", "cluster", "net", "store"]),
     ("operations", &["access", "services", "cluster", "store", "engine"]),
     ("protocols", &["access", "engine", "operations", "net", "config"]),
-    ("queues", &["cluster", "net", "services", "store"]),
+    ("groups", &["cluster", "engine", "net", "operations"]),
     ("config", &[]),
     ("control", &["config", "cluster"]),
 ];

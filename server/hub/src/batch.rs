@@ -47,6 +47,8 @@ pub struct Batch {
     pub stamp: Stamp,
     /// Whether a receiver's queue is more than half full.
     pub pressed: bool,
+    /// Counts the consumer groups that publishes have matched. A publisher that raises it must enqueue their jobs.
+    pub matched_groups: usize,
     /// The work done so far. One unit is about the time that it takes to write one byte of a reply.
     work: usize,
     /// The work after which the batch is long.
@@ -70,6 +72,7 @@ impl Batch {
             now,
             stamp: now.stamp(),
             pressed: false,
+            matched_groups: 0,
             work: 0,
             max_work: MAX_WORK,
             clock: None,

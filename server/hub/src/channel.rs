@@ -9,7 +9,7 @@ mod ordered;
 use crate::batch::Batch;
 use crate::client::{Client, Subscription};
 use crate::fan_out::FanOut;
-use crate::feed::Feed;
+use crate::groups::group::ConsumerGroup;
 use crate::history::{History, Past, Remembered, Since, FEW};
 use crate::matcher::{Matcher, Matches, PatternNode};
 use crate::message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};
@@ -318,22 +318,22 @@ impl Channel {
         Ok(())
     }
 
-    /// Puts future messages into a feed.
-    pub fn attach(&self, feed: &Arc<Feed>) -> Result<(), Dead> {
+    /// Makes publishes match a consumer group.
+    pub fn attach(&self, group: &Arc<ConsumerGroup>) -> Result<(), Dead> {
         let mut state = self.state.lock();
         if state.dead {
             return Err(Dead);
         }
-        state.subscribers.get_or_insert_default().attach(feed);
+        state.subscribers.get_or_insert_default().attach(group);
         self.groups_at.store(UNKNOWN, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Ends that.
-    pub fn detach(&self, feed: &Feed) {
+    /// Removes a consumer group.
+    pub fn detach(&self, group: &ConsumerGroup) {
         let mut state = self.state.lock();
         if let Some(subscribers) = &mut state.subscribers {
-            subscribers.detach(feed);
+            subscribers.detach(group);
             if subscribers.is_empty() {
                 state.subscribers = None;
             }

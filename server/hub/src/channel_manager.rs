@@ -5,7 +5,7 @@ use crate::batch::Batch;
 use crate::channel::{Channel, Dead, Topic};
 use crate::client::{Client, Subscription};
 use crate::eviction::IdleChannels;
-use crate::feed::Feed;
+use crate::groups::group::ConsumerGroup;
 use crate::history::History;
 use crate::interest::InterestLog;
 use crate::kept::{Creator, Kept};
@@ -520,27 +520,27 @@ impl ChannelManager {
         }
     }
 
-    /// Puts future messages of a channel or pattern into a feed.
-    pub fn attach(&self, feed: &Arc<Feed>, now: Now) -> Result<(), Refusal> {
-        let pattern = &feed.key.0;
+    /// Makes publishes match a consumer group.
+    pub fn attach(&self, group: &Arc<ConsumerGroup>, now: Now) -> Result<(), Refusal> {
+        let pattern = &group.key.0;
         if pattern.is_wild() {
-            self.matcher.attach(feed);
+            self.matcher.attach(group);
             return Ok(());
         }
         let mut channel = self.open(pattern.as_str(), now)?;
-        while channel.attach(feed).is_err() {
+        while channel.attach(group).is_err() {
             channel = self.reopen(&channel, now)?;
         }
         self.note_idle(&channel);
         Ok(())
     }
 
-    /// Ends that.
-    pub fn detach(&self, feed: &Feed) {
-        if feed.key.0.is_wild() {
-            self.matcher.detach(feed);
-        } else if let Some(channel) = self.find(feed.key.0.as_str()) {
-            channel.detach(feed);
+    /// Removes a consumer group.
+    pub fn detach(&self, group: &ConsumerGroup) {
+        if group.key.0.is_wild() {
+            self.matcher.detach(group);
+        } else if let Some(channel) = self.find(group.key.0.as_str()) {
+            channel.detach(group);
             self.note_idle(&channel);
         }
     }

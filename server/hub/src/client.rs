@@ -199,7 +199,7 @@ pub struct Subscription {
     pub group_name: Option<Arc<str>>,
     /// The client's own number for it. Some protocols have such numbers and repeat them in each message.
     pub number: u64,
-    /// If it acknowledges the messages of the group ([`crate::queues`]), on which terms.
+    /// If it acknowledges the messages of the group ([`crate::groups`]), on which terms.
     pub terms: Option<Terms>,
     /// With a handler, it gets its own copy of each message, and the client may have others of the same pattern under other
     /// numbers. Without one, the client gets one copy for all its subscriptions.

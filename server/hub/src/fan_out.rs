@@ -4,14 +4,12 @@
 use crate::batch::Batch;
 use crate::block::{Block, Encoded, SHARE_FROM};
 use crate::client::{Client, Handler, Take};
-use crate::feed::Feed;
 use crate::format::{Format, TEXT};
 use crate::matcher::PatternNode;
 use crate::message::{Item, Publisher, Run, Wanted};
 use crate::subscribers::{pick, Group, Lane, Member, Subscribers};
 use bytes::Bytes;
 use hubbub_shared::encoding::{MessageRef, Payload};
-use hubbub_shared::event::Message;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -24,8 +22,6 @@ type Keys = HashSet<u64, foldhash::fast::RandomState>;
 
 /// The cost of skipping a receiver, as work of the batch.
 const PASSED_OVER: usize = 64;
-/// The cost of keeping a message for a group, in the same unit. A guess at two microseconds.
-const KEPT: usize = 512;
 /// How many members are skipped in the time that a message to one takes. A guess.
 const SKIPS_A_MESSAGE: usize = 8;
 /// Encodings of one run that do not shorten the following runs. A guess at the formats in ordinary use.
@@ -392,25 +388,6 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.groups(&sources, |client| is_exact(client) || seen.contains(&identity(client)))
     }
 
-    /// Keeps the messages for a group whose members acknowledge them.
-    #[cold]
-    fn feed(&mut self, feed: &Arc<Feed>) {
-        let head = self.head.0;
-        for (n, Item { payload, headers, reply }) in self.items.iter().enumerate() {
-            let message = MessageRef {
-                seq: head.seq + n as u64,
-                id: head.id.map(|first| first.after(n)),
-                payload: *payload,
-                headers: *headers,
-                reply: reply.as_deref(),
-                ..head
-            };
-            Message::of(&message).into_iter().for_each(|message| feed.push(message));
-            self.batch.worked(KEPT + payload.raw().len());
-        }
-        self.receivers += 1;
-    }
-
     /// Delivers each message to one member of each group. Groups with the same name are one group, whatever
     /// patterns their members subscribed to. Clients that get the messages anyway are skipped.
     fn groups(&mut self, sources: &[&Subscribers], gets_them: impl Fn(&Client) -> bool) -> Served {
@@ -422,10 +399,12 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let mut by_name: IndexMap<&str, SmallVec<[&Group; 1]>, foldhash::fast::RandomState> =
             IndexMap::default();
         for group in sources.iter().flat_map(|subscribers| subscribers.groups()) {
-            if let Some(feed) = &group.feed {
-                // The server that accepted a message keeps it for the group.
+            if group.durable.is_some() {
+                // The server that accepted a message enqueues its jobs.
                 if wanted.is_none() {
-                    self.feed(feed);
+                    self.receivers += 1;
+                    self.groups += 1;
+                    self.batch.matched_groups += 1;
                 }
             } else if wanted.is_none_or(|wanted| wanted.contains(&&*group.name)) {
                 by_name.entry(&group.name).or_default().push(group);

@@ -16,8 +16,8 @@ mod counters;
 mod eviction;
 mod expiry;
 mod fan_out;
-mod feed;
 pub mod format;
+pub mod groups;
 mod history;
 mod interest;
 mod kept;
@@ -29,7 +29,6 @@ pub mod once;
 pub mod order;
 pub mod outbox;
 mod principal;
-pub mod queues;
 pub mod quota;
 mod remote;
 mod size;
@@ -45,7 +44,6 @@ pub use channel_manager::{is_servers_own, ChannelManager, Restored, Source};
 pub use client::{Client, Handler, Login, Owner, Subscription, Take, Terms};
 pub use client_manager::{new_name, ClientManager, UNNAMED};
 pub use counters::{Counters, BOUNDS_US};
-pub use feed::{Feed, Key};
 pub use format::Format;
 pub use history::{History, Keep, Past, Record, Since};
 pub use kept::Creator;
@@ -59,13 +57,13 @@ pub use sys_event::SysEvent;
 pub use time::{seconds, Now, Stamp};
 pub use values::{Value, Values};
 
+use groups::Groups;
 use hubbub_shared::encoding::{Direct, Out, Payload};
 use hubbub_shared::limits::Limits;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::ClientInfo;
 use once::{Keys, Once, Taken};
 use parking_lot::Mutex;
-use queues::Queues;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -113,7 +111,7 @@ pub struct Hub {
     /// What was published with a key. Taken before the locks of channels, and held while such a run is published.
     pub once: Mutex<Once>,
     /// The groups whose members acknowledge messages.
-    pub queues: Queues,
+    pub groups: Groups,
     /// What protocols store.
     pub values: Values,
     /// Counters for `stats`.
@@ -135,7 +133,7 @@ impl Hub {
             provisional: quota::Provisional::default(),
             channels: ChannelManager::new(&limits),
             once: Mutex::default(),
-            queues: Queues::default(),
+            groups: Groups::default(),
             values: Values::new(&limits),
             counters: Counters::default(),
             limits,
@@ -214,7 +212,7 @@ impl Hub {
         });
         batch.pushed(client, push);
         client.task.wake();
-        self.queues.client_closed(client, batch);
+        self.groups.deliveries.client_closed(client, batch);
         let left_out = self.closings.lock().one_more(batch.now.instant);
         if let Some(clients) = left_out.filter(|clients| *clients > 0) {
             log::debug!(clients; "more clients were closed before");
@@ -364,13 +362,6 @@ impl Hub {
 
     /// Ends a batch. Call it before the receivers are written to.
     pub fn settle(&self, batch: &mut Batch) {
-        while self.queues.serve(batch) {
-            if batch.is_long() {
-                // Its task goes on.
-                self.queues.call();
-                break;
-            }
-        }
         self.observers.iter().for_each(|observer| observer.batch_ends(self, batch));
         self.count(batch);
     }
@@ -388,7 +379,6 @@ impl Hub {
     /// Starts to drain: the server accepts no new clients or commands from now on.
     pub fn begin_drain(&self, batch: &mut Batch) {
         if !self.draining.swap(true, Ordering::Relaxed) {
-            self.queues.begin_drain();
             self.announce(&SysEvent::ServerLeft { name: &self.name, origin: &self.origin }, batch);
         }
     }

@@ -3,7 +3,7 @@
 //! list, so that long patterns take little more memory than short ones.
 
 use crate::client::{Client, Subscription};
-use crate::feed::Feed;
+use crate::groups::group::ConsumerGroup;
 use crate::remote::{self, Remote, RemoteShares, Share};
 use crate::subscribers::Subscribers;
 use hubbub_shared::names::Pattern;
@@ -74,18 +74,18 @@ impl Matcher {
         self.groups.fetch_add(u64::from(subscription.shortens_runs()), Ordering::Relaxed);
     }
 
-    /// Puts future messages of a pattern into a feed.
-    pub fn attach(&self, feed: &Arc<Feed>) {
+    /// Makes publishes match a consumer group.
+    pub fn attach(&self, group: &Arc<ConsumerGroup>) {
         let mut tree = self.tree.write();
-        self.node(&mut tree, &feed.key.0).subscribers.write().attach(feed);
+        self.node(&mut tree, &group.key.0).subscribers.write().attach(group);
         self.groups.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends that.
-    pub fn detach(&self, feed: &Feed) {
+    /// Removes a consumer group.
+    pub fn detach(&self, group: &ConsumerGroup) {
         let mut tree = self.tree.write();
-        if let Some(node) = tree.find(&feed.key.0) {
-            node.subscribers.write().detach(feed);
+        if let Some(node) = tree.find(&group.key.0) {
+            node.subscribers.write().detach(group);
             self.prune(&mut tree, &node);
         }
     }

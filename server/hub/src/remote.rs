@@ -6,7 +6,6 @@ use crate::batch::Batch;
 use crate::block::Encoded;
 use crate::message::{Run, Wanted};
 use crate::outbox::Outbox;
-use crate::queues::words::Word;
 use crate::stream::Stream;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -27,8 +26,6 @@ pub trait Remote: Send + Sync {
     fn wake(&self);
     /// Appends a run in the encoding of the links.
     fn push_run(&self, run: &Run<'_>, wanted: Wanted<'_>, out: &mut Vec<u8>);
-    /// Appends something about the jobs of a group.
-    fn push_word(&self, word: &Word, out: &mut Vec<u8>);
 }
 
 /// How many subscribers a server has for one channel or pattern.

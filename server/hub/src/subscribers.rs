@@ -2,8 +2,8 @@
 //! and one loop per lane. The members of a group share the messages.
 
 use crate::client::{Client, Handler, Subscription};
-use crate::feed::Feed;
 use crate::format::Format;
+use crate::groups::group::ConsumerGroup;
 use crate::remote::Share;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
@@ -50,8 +50,8 @@ pub struct Subscribers {
 pub struct Group {
     /// Its name.
     pub name: Arc<str>,
-    /// Where its messages go, if its members acknowledge them. Such a group stays when its members leave.
-    pub feed: Option<Arc<Feed>>,
+    /// Set if its members acknowledge the messages. Such a group stays when its members leave.
+    pub durable: Option<Arc<ConsumerGroup>>,
     members: Members,
     next: AtomicUsize,
 }
@@ -62,14 +62,19 @@ impl Subscribers {
         let number = subscription.number;
         let member = || Member { client: client.clone(), number, handler: subscription.handler.clone() };
         if let Some(name) = &subscription.group {
-            let at = self.find(name, subscription.terms.is_some()).unwrap_or_else(|| {
+            let found = self.find(name, subscription.terms.is_some());
+            if found.is_none() && subscription.terms.is_some() {
+                // Another thread has just deleted the group.
+                return;
+            }
+            let at = found.unwrap_or_else(|| {
                 self.groups.push(Group::new(name, None));
                 self.groups.len() - 1
             });
             let group = &mut self.groups[at];
             group.members.insert((client.key, number), member());
-            if let (Some(feed), Some(terms)) = (&group.feed, subscription.terms) {
-                feed.join(client, terms);
+            if let (Some(durable), Some(terms)) = (&group.durable, subscription.terms) {
+                durable.join(client, terms);
             }
             return;
         }
@@ -113,28 +118,28 @@ impl Subscribers {
             return;
         };
         if let Some(at) = self.find(name, subscription.terms.is_some()) {
-            let Group { members, feed, .. } = &mut self.groups[at];
+            let Group { members, durable, .. } = &mut self.groups[at];
             members.swap_remove(&(client.key, subscription.number));
-            if let Some(feed) = feed {
-                feed.leave(client);
+            if let Some(durable) = durable {
+                durable.leave(client);
             } else if members.is_empty() {
                 self.groups.swap_remove(at);
             }
         }
     }
 
-    fn find(&self, group: &str, has_feed: bool) -> Option<usize> {
-        self.groups.iter().position(|known| *known.name == *group && known.feed.is_some() == has_feed)
+    fn find(&self, group: &str, is_durable: bool) -> Option<usize> {
+        self.groups.iter().position(|known| *known.name == *group && known.durable.is_some() == is_durable)
     }
 
-    /// Puts future messages into a feed.
-    pub fn attach(&mut self, feed: &Arc<Feed>) {
-        self.groups.push(Group::new(&feed.key.1, Some(feed.clone())));
+    /// Adds a consumer group.
+    pub fn attach(&mut self, durable: &Arc<ConsumerGroup>) {
+        self.groups.push(Group::new(&durable.key.1, Some(durable.clone())));
     }
 
-    /// Ends that.
-    pub fn detach(&mut self, feed: &Feed) {
-        self.groups.retain(|group| group.feed.as_ref().is_none_or(|own| own.key != feed.key));
+    /// Removes a consumer group.
+    pub fn detach(&mut self, durable: &ConsumerGroup) {
+        self.groups.retain(|group| group.durable.as_ref().is_none_or(|own| own.key != durable.key));
     }
 
     /// Replaces the stand-in of a client, if it is still there. `first` runs before.
@@ -183,11 +188,11 @@ impl Subscribers {
     pub fn share(&self) -> Share {
         Share {
             plain: self.plain() as u32,
-            // The others have feeds of their own.
+            // Every server knows the consumer groups from the database.
             groups: self
                 .groups
                 .iter()
-                .filter(|group| group.feed.is_none())
+                .filter(|group| group.durable.is_none())
                 .map(|group| (group.name.to_string(), group.members.len() as u32))
                 .collect(),
         }
@@ -211,8 +216,8 @@ impl Subscribers {
 }
 
 impl Group {
-    fn new(name: &Arc<str>, feed: Option<Arc<Feed>>) -> Group {
-        Group { name: name.clone(), feed, members: IndexMap::default(), next: AtomicUsize::new(0) }
+    fn new(name: &Arc<str>, durable: Option<Arc<ConsumerGroup>>) -> Group {
+        Group { name: name.clone(), durable, members: IndexMap::default(), next: AtomicUsize::new(0) }
     }
 }
 

@@ -6,7 +6,6 @@ use super::tables::{ClientRow, Closed};
 use crate::services::{Offer, RemoteRequest};
 use hubbub_hub::once::Keys;
 use hubbub_hub::order::End;
-use hubbub_hub::queues::words::Word;
 use hubbub_hub::{self as hub, Item, Share, Topic, Wanted};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
@@ -141,8 +140,6 @@ pub enum Control {
     },
     /// The digests differ: the reader should send a snapshot.
     Resync,
-    /// Something about the jobs of a group.
-    Group(Word),
     /// The sender has committed messages to the database of all servers: how far the channels are now.
     Committed(Vec<(String, End)>),
     /// The sender has changed something in the database.
@@ -194,17 +191,6 @@ pub fn push_adopt(out: &mut Vec<u8>) {
 pub fn push_control(control: &Control, out: &mut Vec<u8>) {
     framed(out, CONTROL, |out| {
         serde_json::to_writer(&mut *out, control).expect("control frames serialize to JSON");
-    });
-}
-
-/// Appends a [`Control::Group`].
-pub fn push_word(word: &Word, out: &mut Vec<u8>) {
-    #[derive(Serialize)]
-    enum Control<'a> {
-        Group(&'a Word),
-    }
-    framed(out, CONTROL, |out| {
-        serde_json::to_writer(&mut *out, &Control::Group(word)).expect("control frames serialize to JSON");
     });
 }
 

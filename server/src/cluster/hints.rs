@@ -18,6 +18,10 @@ pub enum Hint {
     Acl,
     /// The account with this name has a new offline message.
     Inbox(String),
+    /// A consumer group was created or deleted, or has a new owner.
+    Groups,
+    /// Failed jobs wait to be published as dead letters.
+    DeadLetters,
 }
 
 /// Distributes hints to the subscribers on this server and on linked ones.

@@ -7,7 +7,6 @@ pub mod balance;
 pub mod directory;
 pub mod discovery;
 pub mod frame;
-pub mod groups;
 pub mod handshake;
 pub mod hints;
 pub mod joining;

@@ -9,7 +9,6 @@ use super::tables::Table;
 use crate::services::{Offer, RemoteRequest, RemoteServer};
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::Outbox;
-use hubbub_hub::queues::words::Word;
 use hubbub_hub::{Client, Remote, Run, Share, Stream, Wanted};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::fingerprint::Fingerprint;
@@ -183,10 +182,6 @@ impl Remote for Peer {
 
     fn push_run(&self, run: &Run<'_>, wanted: Wanted<'_>, out: &mut Vec<u8>) {
         frame::push_run(run, wanted, out);
-    }
-
-    fn push_word(&self, word: &Word, out: &mut Vec<u8>) {
-        frame::push_word(word, out);
     }
 }
 

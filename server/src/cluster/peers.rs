@@ -128,8 +128,6 @@ impl Peers {
         let now_us = self.clock_us(batch.now);
         // Those who subscribe from now on wait for the new server.
         *peer.unconfirmed.lock() = subscribers(hub).map(|client| (client.key, (client, now_us))).collect();
-        let remote: Arc<dyn Remote> = peer.clone();
-        hub.queues.joined(&remote, batch);
         self.begin_snapshot(hub, peer, batch);
     }
 
@@ -178,7 +176,6 @@ impl Peers {
     /// Stops using a link: sends nothing more over it, and fails the requests that wait for its answers.
     pub fn parted(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
         *peer.in_use.lock() = false;
-        hub.queues.parted(peer.key);
         if !peer.has_said_all.load(Ordering::Relaxed) {
             self.cut_off.lock().insert(peer.member.id);
         }
@@ -353,10 +350,6 @@ impl Peers {
             Frame::Control(Control::Rows(rows)) => {
                 batch.worked(ROW * rows.len());
                 rows.into_iter().for_each(|row| self.hear_row(hub, peer, row, batch));
-            }
-            Frame::Control(Control::Group(word)) => {
-                let remote: Arc<dyn Remote> = peer.clone();
-                hub.queues.hear(&hub.channels, &remote, word, batch);
             }
             Frame::Control(Control::Committed(ends)) => {
                 batch.worked(ROW * ends.len());

@@ -2,10 +2,10 @@
 //! travels as a request to the service [`ASK_SERVER`](crate::services::ASK_SERVER), as JSON, and so does the
 //! answer. [`crate::operations`] asks, [`super::answers`] answers.
 
-use super::groups;
 use super::lists::{self, Listing};
 use crate::access::{Access, View};
 use crate::services::{Finish, LookUp, Services};
+use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::once::Taken;
 use hubbub_hub::{Batch, Client, Hub, Principal, Since, Stamp};
 use hubbub_shared::encoding::scan::Scanner;
@@ -69,8 +69,10 @@ pub enum Question {
     Direct(DirectFrom),
     /// Services offered on the server.
     Services,
-    /// Groups with acknowledgement.
-    Groups,
+    /// The id and the number of members of each consumer group that has members on the server.
+    GroupMembers,
+    /// Adds committed consumer groups to the server's cache. Answered once its publishes match them.
+    AddGroups(Vec<GroupDefinition>),
     /// What the server knows of messages with keys: a list of [`TakenThere`].
     Once {
         /// The channel.
@@ -139,14 +141,14 @@ impl Question {
     /// Adds the caller's ACL filter if the other server truncates this list.
     pub fn filtered(self, view: &View) -> Question {
         match (&self, view.viewer()) {
-            (Question::History { .. } | Question::Groups, _) | (_, None) => self,
+            (Question::History { .. }, _) | (_, None) => self,
             (_, Some(viewer)) => Question::Filtered(viewer, Box::new(self)),
         }
     }
 
     /// Whether the answer may be long. Such answers wait until the link has room for them.
     pub fn is_long(&self) -> bool {
-        !matches!(self, Question::Direct(_) | Question::Once { .. } | Question::Sync)
+        !matches!(self, Question::Direct(_) | Question::Once { .. } | Question::AddGroups(_) | Question::Sync)
     }
 
     /// The most rows of the list.
@@ -215,7 +217,15 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
             })
         }
         Question::Services => listed(lists::services(view)),
-        Question::Groups => listed(groups::groups()),
+        Question::GroupMembers => Box::new(|hub, _, _| Some(now(&hub.groups.member_counts()))),
+        Question::AddGroups(mut groups) => Box::new(move |hub, _, batch| {
+            let mut unknown = groups.drain(..).filter(|group| hub.groups.get(group.id).is_none());
+            Some(
+                unknown
+                    .try_for_each(|group| hub.groups.add(group, &hub.channels, batch))
+                    .and_then(|()| now(&())),
+            )
+        }),
         Question::Whois { name } => Box::new(move |hub, _, batch| {
             let info = person(&hub.clients.find(&name), hub, batch);
             Some(info.ok_or_else(|| nobody(hub, &name)).and_then(|info| now(&info)))

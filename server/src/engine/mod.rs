@@ -2,13 +2,16 @@
 
 mod acl;
 pub mod attachments;
+mod backfill;
 mod consumer;
+mod group_job;
 mod inbox;
 pub mod schedules;
 mod timers;
 
 pub use acl::AclSync;
 pub use consumer::Consumer;
+pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;
 pub use timers::{Timer, TimerConsumer, Timers};
 

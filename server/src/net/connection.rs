@@ -37,9 +37,6 @@ pub const LONG_UNIT: usize = (LARGE_READ + READ) / MAX_PINNED;
 /// publishers that are faster than their subscribers, and costs little if a subscriber has stopped reading (64
 /// reads until its queue is full). NATS stalls its publishers for as long.
 const PUBLISHER_PAUSE: Duration = Duration::from_millis(10);
-/// How long it waits at most while the disk does not follow with the jobs of groups. A guess: a disk that hangs must not
-/// stop publishers.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// How long a connection is still read after the hub closed it, so that a reset does not destroy the last message.
 /// A guess: some round trips on a bad line.
 const LINGER: Duration = Duration::from_secs(2);
@@ -277,7 +274,7 @@ impl Connection {
                 return reason == CLOSED_BY_CLIENT;
             }
             if pressed {
-                Box::pin(self.pause()).await;
+                Box::pin(rt::sleep(PUBLISHER_PAUSE)).await;
             }
         }
         // If the writer found the connection broken, the hub does not know yet.
@@ -296,15 +293,6 @@ impl Connection {
             return Poll::Ready(true);
         }
         self.alarm.poll(self.protocol.deadline(), context).map(|()| false)
-    }
-
-    /// Slows a publisher down.
-    async fn pause(&self) {
-        let end = Instant::now() + LONGEST_PAUSE;
-        rt::sleep(PUBLISHER_PAUSE).await;
-        while self.hub().queues.is_behind() && Instant::now() < end {
-            rt::sleep(PUBLISHER_PAUSE).await;
-        }
     }
 
     /// Runs one batch of commands. Returns how it ended, whether the publisher must be slowed down, and the turn in

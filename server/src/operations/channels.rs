@@ -1,8 +1,7 @@
 //! Commands about channels: which exist, who is subscribed, what was published.
 
 use super::context::{
-    done, gather, in_parts, moment, no_such_channel, short_text, when_known, Asker, Call, Caller, Outcome,
-    Result,
+    done, gather, moment, no_such_channel, short_text, when_known, Asker, Call, Caller, Outcome, Result,
 };
 use super::durable::when_kept;
 use super::groups::{self, terms};
@@ -13,7 +12,7 @@ use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
 use crate::retention;
 use hubbub_hub::{
-    is_servers_own, Batch, Channel, Client, Creator, Hub, Retention, Since, Stamp, Subscription, Topic,
+    is_servers_own, Batch, Channel, Client, Creator, Hub, Retention, Since, Stamp, Subscription, Terms, Topic,
 };
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
@@ -209,7 +208,9 @@ impl super::Server {
             let pattern = subscription.pattern.as_str();
             self.access.may(login.as_deref(), Some(client), Right::Read, Kind::Channel, pattern)?;
             match (&subscription.group, subscription.terms) {
-                (Some(group), Some(_)) => self.may_join(login.as_deref(), &subscription.pattern, group),
+                (Some(group), Some(_)) => {
+                    self.may_join(login.as_deref(), &(subscription.pattern.clone(), group.clone()))
+                }
                 _ => Ok(()),
             }
         })
@@ -259,7 +260,7 @@ impl super::Server {
     }
 }
 
-pub(super) fn subscribe(mut call: Call<'_>) -> Result<Outcome> {
+pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
     let patterns = patterns(call.command, call.server.hub.limits.max_subscriptions)?;
     let group: Option<Arc<str>> = match call.command.text("group")? {
         Some(group) => Some(group_name(&group)?),
@@ -271,9 +272,11 @@ pub(super) fn subscribe(mut call: Call<'_>) -> Result<Outcome> {
         .value("since")
         .map(|_| since(call.command, "since", call.batch.now.unix_ms))
         .transpose()?;
-    if terms.is_some() {
-        groups::open(&mut call, &patterns, group.as_ref(), since)?;
-    } else if let Some(since) = since {
+    if let (Some(name), Some(_)) = (group.clone(), terms) {
+        let keys = patterns.iter().map(|pattern| (pattern.clone(), name.clone())).collect();
+        return groups::open(call, keys, since, Box::new(move |asker| join(asker, patterns, group, terms)));
+    }
+    if let Some(since) = since {
         let since = match since {
             _ if group.is_some() => return Err(not_for_groups()),
             Since::AfterId(id) => (id, false),
@@ -288,9 +291,19 @@ pub(super) fn subscribe(mut call: Call<'_>) -> Result<Outcome> {
         let new = patterns.into_iter().map(Subscription::to).collect();
         return call.server.follow(call.caller, call.command.id, new, Some(since), call.batch);
     }
-    let before = call.caller.client()?.subscriptions();
+    join(call.asker(), patterns, group, terms)
+}
+
+/// Adds the subscriptions of a `subscribe` command, and replies.
+fn join(
+    asker: Asker<'_>,
+    patterns: Vec<Pattern>,
+    group: Option<Arc<str>>,
+    terms: Option<Terms>,
+) -> Result<Outcome> {
+    let before = asker.caller.client()?.subscriptions();
     let mut done = 0;
-    in_parts(call, move |mut asker| {
+    let mut work = move |mut asker: Asker<'_>| {
         let Asker { server, caller, batch, .. } = &mut asker;
         let client = caller.client().ok()?;
         for part in patterns[done..].chunks(PART) {
@@ -311,7 +324,8 @@ pub(super) fn subscribe(mut call: Call<'_>) -> Result<Outcome> {
         }
         let reply = subscribed(patterns.iter(), client, server, batch);
         Some(when_known(asker, reply))
-    })
+    };
+    work(asker).unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(work))))
 }
 
 /// The refusal for a `seq` in `since`, where messages of all servers are wanted.

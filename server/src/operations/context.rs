@@ -19,7 +19,7 @@ use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Out, Payload};
-use hubbub_shared::limits::{Limits, MAX_READER_DEAD_LETTER_BYTES, MAX_TOKENS_PER_DAY, QUEUE_LIVES};
+use hubbub_shared::limits::{Limits, MAX_TOKENS_PER_DAY};
 use hubbub_shared::names::{quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
@@ -45,14 +45,10 @@ pub struct Server {
     pub quotas: Arc<Quotas>,
     /// The tokens that each account has created.
     pub(super) token_quota: WindowQuota,
-    /// The bytes of dead letters that each read-only account has stored.
-    pub(super) dead_letter_quota: Arc<WindowQuota>,
     /// Commits changes to `access`, and follows those of other servers.
     pub acl: Arc<AclSync>,
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
-    /// The owners of consumer groups, and when they became that, in milliseconds since the Unix epoch.
-    pub(super) group_owners: Mutex<std::collections::HashMap<String, (Principal, i64)>>,
     /// The password verifier and login throttle.
     pub passwords: Passwords,
     /// The disk, unless the server keeps everything in memory.
@@ -81,10 +77,8 @@ impl Server {
             strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
             quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
-            dead_letter_quota: WindowQuota::new(MAX_READER_DEAD_LETTER_BYTES, QUEUE_LIVES).into(),
             acl: AclSync::new(cluster.clone()).into(),
             inboxes: Arc::default(),
-            group_owners: Mutex::default(),
             passwords: Passwords::default(),
             schedules: OnceLock::new(),
             engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
@@ -151,7 +145,7 @@ impl Server {
             services.give_up(&hub.stops(), hub, batch);
         }
         for client in hub.clients.all() {
-            if is_patient && (services.is_busy(&client) || hub.queues.is_busy(&client)) {
+            if is_patient && (services.is_busy(&client) || hub.groups.deliveries.is_busy(&client)) {
                 continue;
             }
             let to = cluster.away();

@@ -2,8 +2,11 @@
 //! replies. If the disk refuses, nobody receives anything.
 
 use super::context::{Asker, Outcome, Server};
+use super::enqueue::matching_groups;
 use super::publish::deliver;
+use crate::engine::GroupJob;
 use crate::store::{as_stored, save_channel, Job};
+use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::{
     memory, Batch, Channel, Client, Committed, Hub, Item, Past, Published, Publisher, Reach, Stamp,
@@ -45,6 +48,8 @@ pub struct Durable {
     at: Stamp,
     /// What the disk has made of it.
     parts: Vec<Part>,
+    /// The consumer groups for which its transaction has enqueued jobs.
+    groups: Vec<GroupId>,
     /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
     completes: Option<Lease>,
     /// Receives the result of a run with one message.
@@ -87,6 +92,7 @@ impl Durable {
             first_id,
             at,
             parts: Vec::new(),
+            groups: Vec::new(),
             completes: None,
             receipt: None,
         }
@@ -134,6 +140,7 @@ impl Durable {
 
     /// Delivers the messages that are new, and replies to all.
     fn deliver(&self, hub: &Hub, batch: &mut Batch) -> Result<(), Refusal> {
+        hub.groups.notify_filled(&self.groups);
         let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
         for Part { messages, is_repeated, first_seq, first_id } in &self.parts {
             let (first_seq, first_id) = (*first_seq, *first_id);
@@ -259,6 +266,8 @@ impl Job for Durable {
         let mut repeated = self.repeated(transaction)?.into_iter().peekable();
         let mut parts: Vec<Part> = Vec::new();
         let mut known_until = 0;
+        self.groups = matching_groups(transaction, hub, name)?;
+        let mut jobs = Vec::new();
         for (n, (_, record)) in self.messages.iter().enumerate() {
             if let Some((messages, taken)) = repeated.next_if(|(messages, _)| messages.start == n) {
                 known_until = messages.end;
@@ -272,6 +281,9 @@ impl Job for Durable {
             let place = self.first_id.after(n).place;
             let record = store::Record { place, ..as_stored(0, &self.origin, &record) };
             let seq = transaction.append(name, self.floor, &record)?;
+            if !self.groups.is_empty() {
+                jobs.push(GroupJob::new(name, &store::Record { seq, ..record }, self.first_id.server));
+            }
             match parts.last_mut().filter(|last| !last.is_repeated) {
                 Some(last) => last.messages.end = n + 1,
                 None => {
@@ -280,6 +292,7 @@ impl Job for Durable {
                 }
             }
         }
+        GroupJob::enqueue(transaction, &self.groups, &jobs)?;
         for part in parts.iter().filter(|part| !part.is_repeated) {
             for keys in self.keys.iter().filter_map(|keys| keys.within(&part.messages)) {
                 let taken = store::Taken {
@@ -317,7 +330,7 @@ impl Job for Durable {
     }
 }
 
-/// Runs whose commit was not confirmed. If they are there, they are delivered after all. Otherwise no group would get them,
+/// Runs whose commit was not confirmed. If they are there, they are delivered after all. Otherwise subscribers would miss them,
 /// though their publisher is answered `ok` when it repeats them.
 pub struct Doubt(pub Vec<Durable>);
 

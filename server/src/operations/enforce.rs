@@ -48,18 +48,18 @@ impl Server {
     }
 
     /// Takes from a client the subscriptions, jobs, services and name that its current principal may not have.
-    pub(super) fn reauthorize(&self, client: &Arc<Client>, batch: &mut Batch) {
+    pub fn reauthorize(&self, client: &Arc<Client>, batch: &mut Batch) {
         let Server { hub, services, access, .. } = self;
         let login = client.login();
         let is_admitted = client.account().is_some() || access.may_something(login.as_deref(), None);
         client.allow_direct(is_admitted && !access.is_narrow(login.as_deref()));
 
         self.enforce_subscriptions(client, batch);
-        let is_denied = |(pattern, group): &hubbub_hub::Key| {
-            !access.may_see(login.as_deref(), Kind::Channel, pattern.as_str())
-                || self.may_join(login.as_deref(), pattern, group).is_err()
+        let is_denied = |key: &hubbub_hub::groups::Key| {
+            !access.may_see(login.as_deref(), Kind::Channel, key.0.as_str())
+                || self.may_join(login.as_deref(), key).is_err()
         };
-        hub.queues.requeue(client, is_denied, batch);
+        hub.groups.deliveries.requeue(client, is_denied, batch);
 
         for name in services.offered_by(client) {
             let may = access.may(login.as_deref(), Some(client), Right::Read, Kind::Service, &name);

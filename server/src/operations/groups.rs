@@ -1,17 +1,24 @@
-//! Commands of groups with acknowledgement: members answer for the messages that they got ([`hubbub_hub::queues`]).
+//! The commands of consumer groups with acknowledgement. [`crate::groups`] dispatches their jobs.
 
 use super::channels::not_a_seq;
-use super::context::{done, gather, Call, Outcome, Result};
-use crate::cluster::groups as lists;
+use super::context::{ask, done, later, Call, Outcome, Result};
+use super::membership::{Join, Opening};
+use super::slow::PendingCommand;
+use crate::access::View;
+use crate::cluster::hints::Hint;
 use crate::cluster::questions::Question;
-use hubbub_hub::queues::Answer;
-use hubbub_hub::{is_servers_own, Since, Terms};
+use hubbub_hub::groups::{unknown_delivery, GroupId, Key, OnCommit};
+use hubbub_hub::{is_servers_own, Principal, Since, Terms};
+use hubbub_shared::access::Kind;
 use hubbub_shared::command::Command;
 use hubbub_shared::duration;
+use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::names::{channel_str, is_inbox, quote, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use std::sync::Arc;
+use hubbub_shared::reply::{Done, GroupInfo, GroupsReply, Reply};
+use hubbub_store::repository::groups as repository;
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// How long a member may take, if it does not say. Protocol.
@@ -46,14 +53,11 @@ pub(super) fn terms(command: &Command<'_>, has_group: bool) -> Result<Option<Ter
     }))
 }
 
-/// Makes sure that the queues exist to which somebody subscribes.
-pub(super) fn open(
-    call: &mut Call<'_>,
-    patterns: &[Pattern],
-    group: Option<&Arc<str>>,
-    since: Option<Since>,
-) -> Result<()> {
-    let Some(group) = group else { return Ok(()) };
+/// Creates the groups that a `subscribe` names, if necessary, and then calls `join`.
+pub(super) fn open(call: Call<'_>, mut keys: Vec<Key>, since: Option<Since>, join: Join) -> Result<Outcome> {
+    keys.sort();
+    keys.dedup();
+    let Some((_, group)) = keys.first() else { return join(call.asker()) };
     if channel_str(&format!("$dead.{group}")).is_err() {
         let message = format!(
             "the group {} must have a name that a channel could have: what it cannot do goes to $dead.GROUP",
@@ -69,16 +73,13 @@ pub(super) fn open(
         Some(Since::AfterSeq(_)) => return Err(not_a_seq()),
     };
     call.caller.client()?;
-    for pattern in patterns {
+    for (pattern, _) in &keys {
         if is_servers_own(pattern.as_str()) || is_inbox(pattern.as_str()) {
             let message = format!("{pattern} cannot have groups with ack=on; its messages are not kept");
             return Err(Refusal::new(Code::NotAllowed, message));
         }
     }
-    for pattern in patterns {
-        call.server.open_group(call.caller, &(pattern.clone(), group.clone()), since_ms, call.batch)?;
-    }
-    Ok(())
+    Opening { keys, since_ms, join }.run(call.asker())
 }
 
 /// A length of time, such as `30s`.
@@ -94,28 +95,121 @@ fn time(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
     }
 }
 
-fn answer(call: Call<'_>, answer: Answer, said: &str) -> Result<Outcome> {
-    let delivery = call.command.required("delivery")?;
-    let hub = &call.server.hub;
-    hub.queues.answer(call.caller.client()?, &delivery, answer, call.batch)?;
-    // A server that stops waits for this.
-    hub.counters.replies.add(1);
-    done(format!("{said} {delivery}"))
+/// Ends a delivery, and replies once that is committed. JSON clients may pipeline these, so that they share a commit.
+fn complete(call: Call<'_>, retry_after: Option<Duration>, verb: &str) -> Result<Outcome> {
+    let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
+    let on_commit: OnCommit = {
+        let (hub, client, pending) = (call.server.hub.clone(), client.clone(), PendingCommand::new(client));
+        let (id, delivery) = (call.command.id.map(str::to_owned), delivery.to_string());
+        let reply = Reply::Done(Done { said: format!("{verb} {delivery}") });
+        Box::new(move |result, batch| {
+            match result {
+                Ok(true) => hub.tell(&client, &Out::Ok(id.as_deref(), &reply), 0, batch),
+                Ok(false) => hub.refuse(&client, id.as_deref(), &unknown_delivery(&delivery), batch),
+                Err(_) => {
+                    let message = "the database has not stored this answer yet; the server keeps trying, \
+                        and the message may be delivered again";
+                    hub.refuse(&client, id.as_deref(), &Refusal::new(Code::Storage, message), batch)
+                }
+            };
+            // A draining server waits for this counter to change.
+            hub.counters.replies.add(1);
+            drop(pending);
+        })
+    };
+    call.server.hub.groups.deliveries.complete(client, &delivery, retry_after, on_commit)?;
+    Ok(Outcome::Later)
 }
 
 pub(super) fn ack(call: Call<'_>) -> Result<Outcome> {
-    answer(call, Answer::Done, "acknowledged")
+    complete(call, None, "acknowledged")
 }
 
 pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
     let delay = time(call.command, "delay")?.unwrap_or_default();
-    answer(call, Answer::Again(delay), "gave back")
+    complete(call, Some(delay), "gave back")
 }
 
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
-    answer(call, Answer::Working, "more time for")
+    let delivery = call.command.required("delivery")?;
+    call.server.hub.groups.deliveries.extend(call.caller.client()?, &delivery, call.batch.now.instant)?;
+    done(format!("more time for {delivery}"))
 }
 
+/// Lists the groups and their jobs from the database. Only the members are counted by each server.
 pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
-    gather(call, Question::Groups, |_| lists::groups(), true, None)
+    let Ok(engine) = call.server.engine() else {
+        return Ok(Outcome::Reply(Reply::Groups(GroupsReply::default())));
+    };
+    let view = View::new(&call.server.access, call.caller.login.clone());
+    let read = engine.store.query(call.server.tenant_of(call.caller).id, move |sql| {
+        let mut rows = Vec::new();
+        for group in
+            repository::all(sql)?.into_iter().filter(|group| view.shows(Kind::Channel, &group.pattern))
+        {
+            let (waiting, in_flight) = repository::count_jobs(sql, group.queue)?;
+            let info =
+                GroupInfo { group: group.name, channel: group.pattern, members: 0, waiting, in_flight };
+            rows.push((group.queue, info));
+        }
+        Ok(rows)
+    });
+
+    later(call.asker(), read, |asker, rows| {
+        let mut rows: HashMap<GroupId, GroupInfo> = rows?.into_iter().collect();
+        let to = asker.server.cluster.everyone();
+        ask(asker, &Question::GroupMembers, to, move |from| {
+            let answers = from.answers.iter().flatten();
+            let remote =
+                answers.filter_map(|answer| serde_json::from_str::<Vec<(GroupId, usize)>>(answer).ok());
+            for (id, members) in remote.flatten().chain(from.hub.groups.member_counts()) {
+                if let Some(row) = rows.get_mut(&id) {
+                    row.members += members as u64;
+                }
+            }
+            let mut groups: Vec<_> = rows.into_values().collect();
+            groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
+            Ok(Reply::Groups(GroupsReply { groups, missing: from.missing }))
+        })
+    })
+}
+
+/// Deletes a group with its jobs, or retries its dead letters.
+pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
+    let Call { server, caller, command, .. } = &call;
+    let is_delete = command.choice("action", &["delete", "retry"])? == Some("delete");
+    let key: Key = (Pattern::parse(&command.required("channel")?)?, command.required("group")?.into());
+    let engine = server.engine()?.clone();
+    let Some(group) = server.hub.groups.find(&key) else {
+        let message = format!("{} has no group {} with ack=on; groups lists them", key.0, quote(&key.1));
+        return Err(Refusal::bad_argument(message));
+    };
+    let login = caller.login.as_deref();
+    server.may_join(login, &key)?;
+
+    if !is_delete {
+        let (number, tenant) = (server.hub.channels.history.id(0).server, server.tenant_of(caller).id);
+        let retry = async move { engine.retry_dead_letters(group, number, tenant).await };
+        return later(call.asker(), retry, |_, retried| done(format!("dead letters retried: {}", retried?)));
+    }
+
+    // Anonymous clients share one identity, so none of them is the owner.
+    let principal = caller.principal();
+    let is_owner = *principal != Principal::Anonymous
+        && server.group_owner(&key).is_some_and(|owner| owner.namespace() == principal.namespace());
+    if server.access.has_accounts() && !is_owner && !server.access.is_admin(login) {
+        return Err(Refusal::new(Code::NotAllowed, "only the owner of a group or an admin can delete it"));
+    }
+    let id = group.id;
+    let delete = async move {
+        engine.store.transact(move |sql| repository::delete(sql, id)).await?;
+        engine.hints.announce(Hint::Groups);
+        Ok(())
+    };
+    later(call.asker(), delete, move |asker, deleted: Result<()>| {
+        deleted?;
+        let hub = &asker.server.hub;
+        hub.groups.remove(&group, &hub.channels, asker.batch);
+        done(format!("deleted the group {} of {}", key.1, key.0))
+    })
 }

@@ -10,11 +10,13 @@ mod context;
 mod dead_letters;
 mod durable;
 mod enforce;
+mod enqueue;
 mod foreign;
 mod groups;
 mod idempotency;
 mod incoming;
 mod logins;
+mod membership;
 mod offline;
 mod ongoing;
 mod ownership;
@@ -29,10 +31,12 @@ mod transfer;
 
 pub use channels::check_channel_count;
 pub use context::{done, later, short_text, Asker, Call, Caller, Outcome, Rest, Result, Server};
+pub use dead_letters::{DeadLetterQuotas, Staged};
 pub use durable::Ack;
 pub use foreign::Run;
 pub use incoming::Incoming;
 pub use logins::Check;
+pub use membership::group_definition;
 pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
 pub use schedules::{cancel_notification, schedule_notification};
@@ -89,6 +93,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Nack => groups::nack,
         Op::Working => groups::working,
         Op::Groups => groups::groups,
+        Op::Group => groups::group,
         Op::Who => channels::who,
         Op::History => channels::history,
         Op::Import => transfer::import,

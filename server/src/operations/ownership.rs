@@ -8,9 +8,10 @@ use crate::access::digest;
 use crate::cluster::lists;
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo};
-use hubbub_hub::{Batch, Client, Hub, Key, Login, Principal, Since, Subscription};
+use hubbub_hub::groups::Key;
+use hubbub_hub::{Batch, Client, Hub, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_QUEUES_PER_ACCOUNT, QUEUE_LIVES};
+use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
@@ -87,58 +88,16 @@ fn has_no_messages(history: Option<HistoryReply>) -> bool {
 }
 
 impl Server {
-    /// Opens a consumer group with acknowledgement. If it has no owner, the caller becomes its owner.
-    ///
-    /// # Errors
-    /// `not-allowed` if the caller may not join the group, and `too-many` if it owns too many groups.
-    pub(super) fn open_group(
-        &self,
-        caller: &Caller,
-        key: &Key,
-        since_ms: Option<i64>,
-        batch: &mut Batch,
-    ) -> Result<()> {
-        let Server { hub, access, .. } = self;
-        let ((pattern, group), login) = (key, caller.login.as_deref());
-        let exists = hub.queues.with(key, |_| ()).is_some();
-        // The record of an owner may arrive before its group, and outlives a group that has expired.
-        let claimed_ms = self.group_owners.lock().get(&format!("{group}/{pattern}")).map(|(_, at_ms)| *at_ms);
-        let is_recent =
-            claimed_ms.is_some_and(|at_ms| batch.now.unix_ms - at_ms < QUEUE_LIVES.as_millis() as i64);
-        let owner = self.group_owner(pattern, group).filter(|_| exists || is_recent);
-        // Read access suffices to create a group, but not to take over the jobs of one that has lost its owner.
-        if exists || owner.is_some() || *caller.principal() == Principal::Anonymous {
-            self.may_join(login, pattern, group)?;
-        }
-        if !access.has_accounts() || exists && owner.is_some() {
-            return hub.queues.open(&hub.channels, key, since_ms, batch);
-        }
-
-        let owner = caller.principal().without_credential();
-        let mut owned = 0;
-        hub.queues.each(|(pattern, group), _| {
-            owned += usize::from(self.group_owner(pattern, group).as_ref() == Some(&owner));
-        });
-        if owned >= MAX_QUEUES_PER_ACCOUNT && !access.is_admin(login) {
-            let message =
-                format!("an account may own {MAX_QUEUES_PER_ACCOUNT} groups with ack=on; reuse one of yours");
-            return Err(Refusal::new(Code::TooMany, message));
-        }
-
-        hub.queues.open(&hub.channels, key, since_ms, batch)?;
-        self.group_owners.lock().insert(format!("{group}/{pattern}"), (owner, batch.now.unix_ms));
-        Ok(())
-    }
-
-    /// Checks that a reader of `pattern` may consume the jobs of a group with acknowledgement.
-    pub(super) fn may_join(&self, login: Option<&Login>, pattern: &Pattern, group: &str) -> Result<()> {
+    /// Checks that a reader of its pattern may consume the jobs of a group with acknowledgement.
+    pub(super) fn may_join(&self, login: Option<&Login>, key: &Key) -> Result<()> {
+        let (pattern, group) = key;
         if self.access.is_plain() || self.access.is_admin(login) {
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
         let is_anonymous = *principal == Principal::Anonymous;
 
-        let message = match self.group_owner(pattern, group) {
+        let message = match self.group_owner(key) {
             Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
             None if self.may_write(principal, pattern) => return Ok(()),
             None if is_anonymous => {
@@ -161,14 +120,8 @@ impl Server {
     }
 
     /// Returns the owner of a group, unless it has none or the account was deleted.
-    fn group_owner(&self, pattern: &Pattern, group: &str) -> Option<Principal> {
-        let (owner, _) = self.group_owners.lock().get(&format!("{group}/{pattern}"))?.clone();
-        self.access.records().check_current(&owner).is_ok().then_some(owner)
-    }
-
-    /// Returns the owner of a group, if it may not write to the group's channels.
-    pub(super) fn read_only_owner(&self, (pattern, group): &Key) -> Option<Principal> {
-        self.group_owner(pattern, group).filter(|owner| !self.may_write(owner, pattern))
+    pub(super) fn group_owner(&self, key: &Key) -> Option<Principal> {
+        self.hub.groups.find(key)?.owner().filter(|owner| self.access.records().check_current(owner).is_ok())
     }
 
     /// Returns the internal name of a group without acknowledgement: a NATS queue group or an MQTT shared subscription.
@@ -207,7 +160,7 @@ impl Server {
         self.access.is_plain() || is_trusted && self.may_write(&principal, pattern)
     }
 
-    fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
+    pub(super) fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
         let login = self.access.login(principal.clone());
         self.access.allows(Some(&login), Right::Write, Kind::Channel, pattern.as_str())
     }

@@ -2,6 +2,7 @@
 
 use super::context::{ask, Asker, Caller, Outcome, Server};
 use super::durable::{Ack, Durable};
+use super::enqueue::Enqueue;
 use super::idempotency::scoped;
 use crate::cluster::questions::{Question, TakenThere};
 use crate::services::Asked;
@@ -69,6 +70,26 @@ impl<'a> Messages<'a> {
 /// job and nothing was published.
 pub type Receipt = BoxFuture<'static, Result<Option<Published>, Refusal>>;
 
+/// The state of a run that was accepted.
+enum Accepted {
+    /// It was delivered.
+    Delivered(Published),
+    /// It was delivered, and its publisher gets the replies once its jobs are committed.
+    Enqueuing(Published),
+    /// It is delivered, and its publisher gets the replies, once it is committed.
+    Committing,
+}
+
+impl Accepted {
+    /// Returns the result, if the publisher gets it at once.
+    fn reply(&self) -> Option<Published> {
+        match self {
+            Accepted::Delivered(published) => Some(*published),
+            Accepted::Enqueuing(_) | Accepted::Committing => None,
+        }
+    }
+}
+
 /// What became of some messages of a run. Nothing yet, if they are on their way to the disk.
 pub type Answered = (Range<usize>, Result<Option<Taken>, Refusal>);
 
@@ -123,17 +144,43 @@ impl Server {
         let mut known = self.hub.once.lock();
         let parts = known.parts(grant.name(), once, messages.items.len(), batch.now.instant);
         let publish = |Part { messages: part, taken }| {
-            if let Some(taken) = taken {
-                return (part, Ok(Some(taken)));
-            }
             let keys: Vec<_> = once.iter().filter_map(|keys| keys.within(&part)).collect();
             let messages = Messages { items: &messages.items[part.clone()], ..messages };
-            let published = self.publish_keyed(caller, grant, messages, &keys, || acks(&part), batch);
-            let taken = published.map(|done| done.map(|published| Taken { origin: None, published }));
-            if let Ok(Some(taken)) = &taken {
-                known.note(grant.name(), &keys, taken, batch.now.instant);
+            if let Some(taken) = taken {
+                let channel = &grant.channel;
+                let groups =
+                    if channel.is_durable() { 0 } else { self.hub.groups.matching(&channel.name).0.len() };
+                if groups == 0 {
+                    return (part, Ok(Some(taken)));
+                }
+                // The first attempt was delivered, but may have failed to enqueue its jobs.
+                let publisher = Publisher {
+                    client: caller.client.as_ref(),
+                    once: &keys,
+                    ..Publisher::named(caller.name.as_str(), Reach::Cluster)
+                };
+                let submitted =
+                    caller.may(Right::Write, Kind::Channel, &channel.name, &self.access).and_then(|()| {
+                        Enqueue::new(
+                            &channel.name,
+                            &publisher,
+                            messages.items,
+                            taken,
+                            acks(&part),
+                            groups,
+                            batch,
+                        )
+                        .submit(self)
+                    });
+                return (part, submitted.map(|()| None));
             }
-            (part, taken)
+
+            let accepted = self.publish_keyed(caller, grant, messages, &keys, || acks(&part), batch);
+            let taken = |published| Taken { origin: None, published };
+            if let Ok(Accepted::Delivered(published) | Accepted::Enqueuing(published)) = accepted {
+                known.note(grant.name(), &keys, &taken(published), batch.now.instant);
+            }
+            (part, accepted.map(|accepted| accepted.reply().map(taken)))
         };
         parts.into_iter().map(publish).collect()
     }
@@ -171,8 +218,8 @@ impl Server {
         asked.is_ok()
     }
 
-    /// Publishes a run of messages. If the channel is durable, there is no result yet: the publisher gets the replies in
-    /// `acks` when the messages are on disk.
+    /// Publishes a run of messages. If the channel is durable or has a consumer group, there is no result yet: the publisher
+    /// gets the replies in `acks` when the messages or their jobs are on disk.
     pub fn publish(
         &self,
         caller: &Caller,
@@ -181,7 +228,7 @@ impl Server {
         acks: impl FnOnce() -> Vec<Ack>,
         batch: &mut Batch,
     ) -> Result<Option<Published>, Refusal> {
-        self.publish_keyed(caller, grant, messages, &[], acks, batch)
+        self.publish_keyed(caller, grant, messages, &[], acks, batch).map(|accepted| accepted.reply())
     }
 
     /// Authorizes and publishes one message for a caller that needs no connection.
@@ -219,7 +266,17 @@ impl Server {
             return Ok(run.commit(completes, self).boxed());
         }
 
-        let published = deliver(&self.hub, channel, &publisher, &[item], batch)?;
+        let items = [item];
+        batch.matched_groups = 0;
+        let published = deliver(&self.hub, channel, &publisher, &items, batch)?;
+        if batch.matched_groups > 0 {
+            let (taken, groups) = (Taken { origin: None, published }, batch.matched_groups);
+            let jobs = Enqueue::new(&channel.name, &publisher, &items, taken, Vec::new(), groups, batch);
+            return Ok(jobs
+                .commit(completes, self)
+                .map(move |result| result.map(|()| Some(published)))
+                .boxed());
+        }
         let ack = |(lease, store): (Lease, &Arc<crate::store::Store>)| {
             store.transact_relaxed(move |sql| queue::ack(sql, &[lease]))
         };
@@ -242,7 +299,7 @@ impl Server {
         once: &[Keys<'_>],
         acks: impl FnOnce() -> Vec<Ack>,
         batch: &mut Batch,
-    ) -> Result<Option<Published>, Refusal> {
+    ) -> Result<Accepted, Refusal> {
         if grant.stamp != self.access.stamp(caller.login.as_ref()) {
             let again = self.authorize(caller, grant.name(), batch.now)?;
             return self.publish_keyed(caller, &again, messages, once, acks, batch);
@@ -273,18 +330,27 @@ impl Server {
             let before = client.messages_in.load(Ordering::Relaxed);
             client.messages_in.store(before + items.len() as u64, Ordering::Relaxed);
         }
-        if grant.channel.is_special() {
+        batch.matched_groups = 0;
+        let published = if grant.channel.is_special() {
             // It may have been removed, and made again as a durable one.
             let tenant = || self.tenant_of(caller);
             let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
             if channel.is_durable() {
                 let run =
                     Durable::new(&self.hub, &channel, &publisher, &caller.name, items, acks(), batch.stamp);
-                return run.submit(self).map(|()| None);
+                return run.submit(self).map(|()| Accepted::Committing);
             }
-            return deliver(&self.hub, &channel, &publisher, items, batch).map(Some);
+            deliver(&self.hub, &channel, &publisher, items, batch)?
+        } else {
+            deliver(&self.hub, &grant.channel, &publisher, items, batch)?
+        };
+        if batch.matched_groups == 0 {
+            return Ok(Accepted::Delivered(published));
         }
-        deliver(&self.hub, &grant.channel, &publisher, items, batch).map(Some)
+
+        let (taken, groups) = (Taken { origin: None, published }, batch.matched_groups);
+        Enqueue::new(&grant.channel.name, &publisher, items, taken, acks(), groups, batch).submit(self)?;
+        Ok(Accepted::Enqueuing(published))
     }
 }
 

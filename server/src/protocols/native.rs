@@ -268,14 +268,15 @@ impl Session {
         done(if self.quiet { "quiet on" } else { "quiet off" }).map(Next::Go)
     }
 
-    /// Adds a publish to the run. A run is published when the channel changes.
+    /// Adds a publish to the run. A run is published when the channel changes. Returns false if the command must wait
+    /// for the replies to that run.
     fn publish<'b>(
         &mut self,
         command: &Command<'b>,
         run: &mut Run<'b>,
         server: &Server,
         batch: &mut Batch,
-    ) -> Result<(), Refusal> {
+    ) -> Result<bool, Refusal> {
         self.has_spoken = true;
         let name = match command.values[CHANNEL] {
             Some(Value::Text(name)) => Cow::Borrowed(name),
@@ -298,7 +299,9 @@ impl Session {
         }
         let bare = name.strip_prefix('#').unwrap_or(&name);
         if run.grant.as_ref().is_none_or(|grant| grant.name() != bare) {
-            self.flush_run(run, server, batch);
+            if !self.flush_in_order(run, server, batch) {
+                return Ok(false);
+            }
             let grant = match self.last_grant.take().filter(|grant| grant.name() == bare) {
                 Some(last) => last,
                 None => server.authorize(&self.caller, &name, batch.now)?,
@@ -306,14 +309,14 @@ impl Session {
             run.begin(grant, server);
         }
         if command.values[ONCE].is_some() && !self.check_once(command, run, server, batch)? {
-            return Ok(());
+            return Ok(true);
         }
         if let Some(id) = command.id {
             run.ids.push((run.items.len(), id));
         }
         self.last_grant.clone_from(&run.grant);
         self.add(Item { payload, headers, reply }, run, server, batch);
-        Ok(())
+        Ok(true)
     }
 
     /// Adds a message to the run, which is published when it is long enough.
@@ -360,11 +363,21 @@ impl Session {
             return false;
         }
         if let Some(grant) = grant {
-            self.flush_run(run, server, batch);
+            if !self.flush_in_order(run, server, batch) {
+                return false;
+            }
             run.begin(grant, server);
         }
         self.add(Item::new(payload), run, server, batch);
         true
+    }
+
+    /// Publishes the run, and returns whether the next command may run. Text replies have no ids, so that command must
+    /// wait if the run is answered after a commit.
+    #[inline]
+    fn flush_in_order(&mut self, run: &mut Run<'_>, server: &Server, batch: &mut Batch) -> bool {
+        self.flush_run(run, server, batch);
+        self.encoding() != Encoding::Text || !self.is_blocked()
     }
 
     /// Publishes the run, and replies to those of its commands that want a reply.
@@ -449,34 +462,33 @@ impl Session {
         }
     }
 
-    /// Handles one complete unit.
-    fn unit<'b>(&mut self, unit: &'b [u8], run: &mut Run<'b>, server: &Server, batch: &mut Batch) {
+    /// Handles one complete unit. Returns false if it must be handled again once the pending replies are sent.
+    fn unit<'b>(&mut self, unit: &'b [u8], run: &mut Run<'b>, server: &Server, batch: &mut Batch) -> bool {
         match self.encoding().parse(unit) {
             None => {}
             Some(Ok(command)) if command.verb.op == Op::Publish => {
                 match self.publish(&command, run, server, batch) {
-                    Ok(()) => {
+                    Ok(false) => return false,
+                    Ok(true) => {
                         self.head.learn(unit, &command);
                         self.keyed.iter_mut().for_each(|keyed| keyed.head.learn_key(unit, &command));
                     }
                     Err(refusal) => {
                         self.head.forget();
                         self.keyed.iter_mut().for_each(|keyed| keyed.head.forget());
-                        self.flush_run(run, server, batch);
+                        if !self.flush_in_order(run, server, batch) {
+                            return false;
+                        }
                         self.refuse(command.id, &refusal, server, batch);
                     }
                 }
             }
-            Some(Ok(command)) => {
-                self.flush_run(run, server, batch);
-                self.command(&command, server, batch);
-            }
-            Some(Err(Misread { refusal, id })) => {
-                self.flush_run(run, server, batch);
-                self.refuse(id, &refusal, server, batch);
-            }
+            Some(_) if !self.flush_in_order(run, server, batch) => return false,
+            Some(Ok(command)) => self.command(&command, server, batch),
+            Some(Err(Misread { refusal, id })) => self.refuse(id, &refusal, server, batch),
         }
         batch.ran_command();
+        true
     }
 
     fn idle_timeout(&self) -> Duration {
@@ -520,9 +532,9 @@ impl Protocol for Session {
                         break;
                     }
                     self.stops_asking();
-                    self.unit(unit, &mut run, &server, batch);
+                    let is_handled = self.unit(unit, &mut run, &server, batch);
                     limits = server.limits_of(&self.caller);
-                    if self.is_asking() {
+                    if !is_handled || self.is_asking() {
                         used -= length;
                     }
                 }

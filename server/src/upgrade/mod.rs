@@ -5,6 +5,7 @@
 mod access;
 mod attachments;
 mod files;
+mod groups;
 mod schedules;
 
 pub use attachments::import_files;
@@ -18,6 +19,7 @@ type Importer = fn(&mut dyn Transaction) -> Result<(), Error>;
 const IMPORTERS: &[Importer] = &[
     access::import,
     schedules::import,
+    groups::import,
     // Append here.
 ];
 

@@ -2,8 +2,7 @@
 //! target has already is not added again, so a copy that was cut off can be repeated.
 
 use crate::repository::schedule;
-use crate::{Adds, Channel, Database, Durability, Error, Queue, Reader, Record};
-use hubbub_shared::names::Pattern;
+use crate::{Adds, Channel, Database, Durability, Error, Reader, Record};
 
 /// Messages or jobs in one transaction, and their bytes. A guess: hubs that share the target wait some 50 ms for it.
 const PAGE: usize = 5_000;
@@ -42,12 +41,6 @@ pub fn copy(
     lists.channels(&mut |channel| {
         last = Some(adds(channel.name));
         attempt(&mut || copying.channel(&channel, &mut |done| progress(done, total.max(done))));
-    })?;
-    lists.queues(&mut |queue, _| {
-        attempt(&mut || {
-            let seen = copying.seen_of_all(&queue)?;
-            copying.queue(&Queue { seen, ..queue })
-        });
     })?;
     let Copying { to, mut copied, .. } = copying;
     // With a channel, this writes something in any case, and takes all before it to the disks.
@@ -93,39 +86,6 @@ impl Copying<'_> {
             progress(self.copied.messages);
         }
         self.copied.channels += 1;
-        Ok(())
-    }
-
-    /// How far a queue is among the messages of all servers. Those of the others were their jobs.
-    fn seen_of_all(&self, queue: &Queue<'_>) -> Result<u64, Error> {
-        let (Ok(pattern), mut seen) = (Pattern::parse(queue.pattern), queue.seen) else {
-            return Ok(queue.seen);
-        };
-        loop {
-            let page = self.reader.replay(seen, None, &mut |name| pattern.matches(name), PAGE, PAGE_BYTES)?;
-            for (_, record) in page.iter() {
-                if record.server.is_none() {
-                    return Ok(record.place - 1);
-                }
-                seen = record.place;
-            }
-            if !page.has_more() {
-                return Ok(seen);
-            }
-        }
-    }
-
-    fn queue(&mut self, queue: &Queue<'_>) -> Result<(), Error> {
-        let mut next = Some(0);
-        while let Some(after) = next {
-            let (jobs, has_more) = self.reader.jobs(queue.group, queue.pattern, after, PAGE, PAGE_BYTES)?;
-            next = jobs.last().filter(|_| has_more).map(|last| last.place);
-            let mut transaction = self.to.begin(Durability::Soon, &[])?;
-            let id = transaction.set_queue(queue)?;
-            jobs.iter().try_for_each(|job| transaction.set_job(id, job.place, job.attempt, &job.message))?;
-            transaction.commit()?;
-            self.copied.jobs += jobs.len() as u64;
-        }
         Ok(())
     }
 }

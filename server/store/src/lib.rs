@@ -142,29 +142,3 @@ pub struct Taken {
     /// The number of the server that accepted them, if that was another one.
     pub server: Option<u16>,
 }
-
-/// A group with acknowledgement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Queue<'a> {
-    /// The group.
-    pub group: &'a str,
-    /// The channel or pattern.
-    pub pattern: &'a str,
-    /// The time of the first message that it wants, in milliseconds since 1970.
-    pub start_ms: i64,
-    /// When it last had members, in milliseconds since 1970.
-    pub used_ms: i64,
-    /// Messages up to this place are done, or among its jobs.
-    pub seen: u64,
-}
-
-/// A message that a group has to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Job {
-    /// Its place.
-    pub place: u64,
-    /// How often it was tried.
-    pub attempt: u32,
-    /// The message, as JSON.
-    pub message: String,
-}

@@ -10,6 +10,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/003_access.sql"),
     include_str!("../migrations/004_schedules.sql"),
     include_str!("../migrations/005_attachments.sql"),
+    include_str!("../migrations/006_groups.sql"),
     // Append here.
 ];
 
@@ -31,5 +32,8 @@ pub(crate) const TABLES: &[&str] = &[
     "attachment_chunk",
     "attachment_usage",
     "imported_file",
+    "consumer_group",
+    "group_backfill",
+    "dead_letter_usage",
     // Append here.
 ];

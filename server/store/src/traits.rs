@@ -1,7 +1,8 @@
 //! The interface of a database. [`crate::Sqlite`] is shared by the servers of one machine, and [`crate::Postgres`] by those of
 //! several.
 
-use crate::{Channel, Error, Job, Page, Queue, Record, Sql, Taken};
+use crate::repository::queue::{NewJob, QueueId};
+use crate::{Channel, Error, Page, Record, Sql, Taken};
 use std::path::Path;
 use std::time::Duration;
 
@@ -125,14 +126,15 @@ pub trait Transaction: Sql {
     fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error>;
     /// Removes a key that was deleted, and the memory of that.
     fn forget_access(&mut self, key: &str) -> Result<(), Error>;
-    /// Adds or changes a queue. Returns its number.
-    fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error>;
-    /// Adds a job to a queue, or changes it.
-    fn set_job(&mut self, queue: i64, place: u64, attempt: u32, message: &str) -> Result<(), Error>;
-    /// Removes a job, if it is there.
-    fn remove_job(&mut self, queue: i64, place: u64) -> Result<(), Error>;
-    /// Removes a queue with its jobs.
-    fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error>;
+    /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
+    fn groups_version(&mut self) -> Result<i64, Error> {
+        crate::repository::groups::version(self)
+    }
+    /// Adds jobs to each of the consumer groups, except for those whose key the group has. This is part of publishing, so
+    /// a database may buffer them, and report an error later.
+    fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
+        crate::repository::groups::enqueue(self, groups, jobs)
+    }
     /// Removes the first messages that applications have published to these channels: at most `most` of about `bytes`. They
     /// have no place, time or number yet. The transaction must have begun with the channels.
     /// The callback gets the channel and the message.
@@ -175,18 +177,6 @@ pub trait Reader: Sql + Send {
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
     /// Calls `each` for everything that admins have decided: its key, when, and what.
     fn access(&self, each: &mut dyn FnMut(&str, i64, Option<&str>)) -> Result<(), Error>;
-    /// Calls `each` for every queue, with the number of its jobs.
-    fn queues(&self, each: &mut dyn FnMut(Queue<'_>, usize)) -> Result<(), Error>;
-    /// The first jobs of a queue after a place: at most `most` of together `bytes`, but at least one. Also returns
-    /// whether there are more.
-    fn jobs(
-        &self,
-        group: &str,
-        pattern: &str,
-        after: u64,
-        most: usize,
-        bytes: usize,
-    ) -> Result<(Vec<Job>, bool), Error>;
     /// Writes a consistent copy to a new file while the writer goes on. Refuses a path that exists.
     fn backup(&self, to: &Path) -> Result<(), Error>;
 }

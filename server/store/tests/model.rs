@@ -3,16 +3,15 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_store::{
-    check, Channel, Database, Durability, Keep, Payload, Queue, Range, Reader, Record, Sqlite, Topic,
-    Transaction,
+    check, Channel, Database, Durability, Keep, Payload, Range, Reader, Record, Sqlite, Topic, Transaction,
 };
 use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const CHANNELS: [&str; 4] = ["ops", "builds.512", "alerts.disk", "größe"];
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// One step. Channels and groups are given by their index.
+/// One step. Channels are given by their index.
 #[derive(Debug, Clone)]
 enum Step {
     Append { channel: usize, count: usize, floor: u64 },
@@ -23,8 +22,6 @@ enum Step {
     Delete { channel: usize },
     Forget { channel: usize },
     DeleteMessage { channel: usize, back: usize },
-    Queue { group: usize, done: u64, also: Vec<u64> },
-    RemoveQueue { group: usize },
     Clean { most: usize },
     Commit,
     RollBack,
@@ -48,9 +45,6 @@ fn step() -> impl Strategy<Value = Step> {
         1 => channel().prop_map(|channel| Step::Delete { channel }),
         1 => channel().prop_map(|channel| Step::Forget { channel }),
         1 => (channel(), 0..9usize).prop_map(|(channel, back)| Step::DeleteMessage { channel, back }),
-        1 => (0..3usize, any::<u32>(), proptest::collection::vec(1..9u64, 0..3))
-            .prop_map(|(group, done, also)| Step::Queue { group, done: done.into(), also }),
-        1 => (0..3usize).prop_map(|group| Step::RemoveQueue { group }),
         2 => (1..30usize).prop_map(|most| Step::Clean { most }),
         6 => Just(Step::Commit),
         1 => Just(Step::RollBack),
@@ -110,7 +104,6 @@ impl Known {
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     channels: BTreeMap<usize, Known>,
-    queues: BTreeMap<usize, (u64, BTreeSet<u64>)>,
     last_place: u64,
 }
 
@@ -193,23 +186,6 @@ impl Model {
                 let is_found = transaction.delete_message(CHANNELS[channel], found.unwrap_or(1)).unwrap();
                 assert_eq!(is_found, found.is_some());
             }
-            Step::Queue { group, done, ref also } => {
-                let queue =
-                    Queue { group: CHANNELS[group], pattern: "jobs.*", seen: done, ..Queue::default() };
-                let id = transaction.set_queue(&queue).unwrap();
-                // What was there is done.
-                for place in self.queues.remove(&group).unwrap_or_default().1 {
-                    transaction.remove_job(id, place).unwrap();
-                }
-                for place in also {
-                    transaction.set_job(id, *place, 1, "{}").unwrap();
-                }
-                self.queues.insert(group, (done, also.iter().copied().collect()));
-            }
-            Step::RemoveQueue { group } => {
-                transaction.remove_queue(CHANNELS[group], "jobs.*").unwrap();
-                self.queues.remove(&group);
-            }
             Step::Clean { .. } | Step::Commit | Step::RollBack | Step::Reopen => unreachable!(),
         }
     }
@@ -249,30 +225,6 @@ impl Model {
         }
         assert_eq!(channels, self.channels);
         assert_eq!(database.last_place(), self.last_place);
-
-        let mut queues = BTreeMap::new();
-        reader
-            .queues(&mut |found, jobs| {
-                let group = CHANNELS.iter().position(|name| *name == found.group).unwrap();
-                queues.insert(group, (found.seen, jobs));
-            })
-            .unwrap();
-        assert_eq!(
-            queues,
-            self.queues.iter().map(|(group, (seen, jobs))| (*group, (*seen, jobs.len()))).collect()
-        );
-        for (group, (_, expected)) in &self.queues {
-            let (mut found, mut after) = (BTreeSet::new(), 0);
-            loop {
-                let (jobs, has_more) = reader.jobs(CHANNELS[*group], "jobs.*", after, 2, 1_000).unwrap();
-                after = jobs.last().map_or(after, |job| job.place);
-                found.extend(jobs.iter().map(|job| job.place));
-                if !has_more {
-                    break;
-                }
-            }
-            assert_eq!(found, *expected);
-        }
 
         // All channels but one, in small pages.
         let mut expected: Vec<(&str, Message)> = Vec::new();

@@ -48,15 +48,14 @@ fn another_server_publishes_what_is_due_on_one_that_is_gone() {
 }
 
 #[test]
-fn a_server_of_the_same_name_has_the_jobs_of_a_lost_one() {
+fn another_server_has_the_jobs_of_a_lost_one() {
     let Some(server) = postgres::shared() else { return };
     let (url, group) = (server.database(), "logs.shop group=workers ack=on");
     let first = fresh(&url, "alpha");
     drop(subscriber(&first, group));
-    server.wait_for(&url, "SELECT 1 FROM hubbub.legacy_queue");
     insist(&mut first.client(Encoding::Json), "resize");
     first.kill();
-    assert_eq!(subscriber(&fresh(&url, "alpha"), group).event().get("data"), "resize");
+    assert_eq!(subscriber(&fresh(&url, "beta"), group).event().get("data"), "resize");
 }
 
 #[test]

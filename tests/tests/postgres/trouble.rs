@@ -70,7 +70,7 @@ fn a_message_whose_answer_is_cut_off_is_kept_heard_and_done_once() {
     insist(&mut bob, "first");
     let mut publish = keyed("second");
     publish["headers"] = serde_json::json!({"title": "scissors"});
-    assert!(bob.ask_object(publish).refusal().1.contains("may be kept or not"));
+    assert!(bob.ask_object(publish).refusal().1.contains("may be stored or not"));
     assert_eq!([insist(&mut bob, "second"), insist(&mut bob, "third")], [2, 3]);
     for mut reader in readers {
         assert_eq!([0; 3].map(|_| reader.event().get("data").clone()), ["first", "second", "third"]);
@@ -86,7 +86,7 @@ fn a_slow_database_holds_up_kept_channels_alone() {
     on_insert(server, &url, "slow", "WHILE NOT EXISTS (SELECT FROM pg_tables WHERE tablename = 'go') LOOP PERFORM pg_sleep(0.1); END LOOP");
     let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "chat logs.shop"));
     thread::scope(|scope| {
-        scope.spawn(|| assert!(bob.ask_object(keyed("slow")).refusal().1.contains("may be kept or not")));
+        scope.spawn(|| assert!(bob.ask_object(keyed("slow")).refusal().1.contains("may be stored or not")));
         server.wait_for(
             &url,
             "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()",

@@ -30,6 +30,7 @@ fn may(verb: &str) -> (&'static str, &'static str) {
         "delete" => ("team.absent", "writer admin"),
         "topic" | "who" | "history" => ("team.x", "reader admin"),
         "subscribe" => ("team.x", "reader admin"),
+        "group" => ("delete absent team.x", "reader admin"),
         "unsubscribe" | "ack" | "nack" | "working" | "unserve" | "respond" => {
             ("1", "stranger reader writer admin")
         }

@@ -55,7 +55,8 @@ fn a_member_gets_as_many_as_it_wants(encoding: Encoding) {
     for n in 1..=5 {
         bob.ask(&format!("publish jobs.a {n}")).ok();
     }
-    let jobs: Vec<_> = member.events_so_far().iter().map(job).collect();
+    let jobs: Vec<_> = (0..3).map(|_| next(&mut member)).collect();
+    member.nothing_more();
     assert_eq!(jobs.iter().map(|(_, _, data)| &**data).collect::<Vec<_>>(), ["1", "2", "3"]);
     let groups = hub.client(Encoding::Json).ask("groups").json().clone();
     let row = json!({"group": "workers", "channel": "jobs.*", "members": 1, "waiting": 2, "in_flight": 3});

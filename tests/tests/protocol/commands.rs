@@ -97,6 +97,12 @@ fn every_verb_and_alias_is_understood(encoding: Encoding) {
                         bob.ask("schedules mine").rows()[0].split_whitespace().next().unwrap().to_owned();
                     bob.ask(&format!("cancel {id}")).ok();
                 }
+                "group" => {
+                    bob.ask("subscribe mine group=g ack=on").ok();
+                    bob.ask("unsubscribe mine").ok();
+                    bob.ask("group retry g mine").ok();
+                    bob.ask("group delete g mine").ok();
+                }
                 "unserve" => {
                     bob.ask("serve mine").ok();
                     bob.ask("unserve mine").ok();

@@ -110,7 +110,7 @@ fn dead_letters_have_a_configurable_retention(disk: &Disk) {
     fail_jobs(&hub, 1);
     hub.terminate();
     assert!(hub.wait_end().success());
-    assert_eq!(disk.sql("SELECT count(*) FROM legacy_job"), ["0"]);
+    assert_eq!(disk.sql("SELECT count(*) FROM job WHERE channel IS NOT NULL"), ["0"]);
     assert_eq!(durable_channels(disk), ["$dead.w|720"]);
 
     for hours in [1, 9_000] {

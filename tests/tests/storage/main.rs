@@ -8,6 +8,7 @@ mod conformance;
 mod copies;
 mod disk;
 mod exports;
+mod groups;
 mod history;
 mod kept;
 mod restart;

@@ -206,11 +206,34 @@ pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure>
 #[command(after_help = "\
 Examples:
   hubbub groups
-  hubbub groups --json | jq '.groups[] | select(.waiting > 100)'")]
-pub struct GroupsArgs {}
+  hubbub groups --json | jq '.groups[] | select(.waiting > 100)'
+  hubbub groups --retry workers jobs
+  hubbub groups --delete workers 'images.*'")]
+pub struct GroupsArgs {
+    /// Delete this group and the messages that wait in it
+    #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"], conflicts_with = "retry")]
+    delete: Option<Vec<String>>,
+    /// Give the dead letters of this group to its members again
+    #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"])]
+    retry: Option<Vec<String>>,
+}
 
 /// `hubbub groups`
-pub async fn groups(globals: &Globals, _: GroupsArgs) -> Result<(), Failure> {
+pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
+    let change = match (args.delete.as_deref(), args.retry.as_deref()) {
+        (Some([group, channel]), _) => Some(("delete", "deleted", group, channel)),
+        (_, Some([group, channel])) => Some(("retry", "retried the dead letters of", group, channel)),
+        _ => None,
+    };
+    if let Some((action, done, group, channel)) = change {
+        // The group may be the user's own, and then the operator's token is not needed.
+        let client = globals.connect(Lost::End).await?;
+        let _ = globals.become_operator(&client).await;
+        let said = format!("{done} the group {} of {}\n", shown(group), shown(channel));
+        let command = json!({ "action": action, "group": group, "channel": channel });
+        return globals.ask_on(client, "group", command, |_: &serde_json::Value, out| out.text(&said)).await;
+    }
+
     globals
         .ask("groups", (), |list: &GroupsReply, out| {
             let mut table = Table::new(&[

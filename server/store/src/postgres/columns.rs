@@ -83,19 +83,6 @@ columns! {
 }
 
 columns! {
-    /// New and changed jobs.
-    Jobs { queue: i64, place: i64, attempt: i32, message: String }
-    "INSERT INTO hubbub.legacy_job SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::text[])
-    ON CONFLICT (queue, place) DO UPDATE SET attempt = excluded.attempt, message = excluded.message"
-}
-
-columns! {
-    /// Jobs that are done.
-    DoneJobs { queue: i64, place: i64 }
-    "DELETE FROM hubbub.legacy_job WHERE (queue, place) IN (SELECT * FROM unnest($1::bigint[], $2::bigint[]))"
-}
-
-columns! {
     /// Keys that may have been taken. The rows of a stem do not overlap, so only one can begin before the first number.
     Wanted { channel: String, stem: String, first: i64, last: i64 }
     "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server

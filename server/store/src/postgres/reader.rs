@@ -3,7 +3,7 @@
 use super::address::Address;
 use super::connection::Connection;
 use crate::page::Found;
-use crate::{Channel, Error, Job, Keep, Kind, Page, Queue, Range, Reader, Sql, ToParam, Topic};
+use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam, Topic};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -244,52 +244,6 @@ impl Reader for PostgresReader {
         let rows = self.rows("SELECT key, at_ms, entry FROM hubbub.access", &[])?;
         rows.iter().for_each(|row| each(row.get(0), row.get(1), row.get(2)));
         Ok(())
-    }
-
-    fn queues(&self, each: &mut dyn FnMut(Queue<'_>, usize)) -> Result<(), Error> {
-        let select = "SELECT group_name, pattern, start_ms, used_ms, seen,
-            (SELECT count(*) FROM hubbub.legacy_job WHERE legacy_job.queue = legacy_queue.id) FROM hubbub.legacy_queue WHERE server = $1";
-        for row in self.rows(select, &[&self.server])? {
-            let queue = Queue {
-                group: row.get(0),
-                pattern: row.get(1),
-                start_ms: row.get(2),
-                used_ms: row.get(3),
-                seen: row.get::<_, i64>(4) as u64,
-            };
-            each(queue, row.get::<_, i64>(5) as usize);
-        }
-        Ok(())
-    }
-
-    fn jobs(
-        &self,
-        group: &str,
-        pattern: &str,
-        after: u64,
-        most: usize,
-        bytes: usize,
-    ) -> Result<(Vec<Job>, bool), Error> {
-        let select = "SELECT place, attempt,
-                CASE WHEN sum(octet_length(message)) OVER (ORDER BY place) - octet_length(message) < $6 THEN message END
-            FROM hubbub.legacy_job JOIN hubbub.legacy_queue ON legacy_queue.id = queue
-            WHERE server = $1 AND group_name = $2 AND pattern = $3 AND place > $4 ORDER BY place LIMIT $5";
-        let most = most.min(MAX_ROWS);
-        let rows = self.rows(
-            select,
-            &[&self.server, &group, &pattern, &signed(after), &(most as i64 + 1), &signed(bytes as u64)],
-        )?;
-        let (mut jobs, mut total) = (Vec::new(), 0);
-        for row in &rows {
-            if jobs.len() >= most || total >= bytes {
-                return Ok((jobs, true));
-            }
-            let message: String = row.get(2);
-            total += message.len();
-            let (place, attempt) = (row.get::<_, i64>(0) as u64, row.get::<_, i32>(1) as u32);
-            jobs.push(Job { place, attempt, message });
-        }
-        Ok((jobs, false))
     }
 
     fn backup(&self, _: &Path) -> Result<(), Error> {

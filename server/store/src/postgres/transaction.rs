@@ -2,14 +2,16 @@
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
 use super::clean::TRIM;
-use super::columns::{Counts, Descriptions, DoneJobs, Jobs, Keys, Messages, Wanted};
+use super::columns::{Counts, Descriptions, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
+use crate::repository::queue::{NewJob, QueueId};
 use crate::{
-    Adds, Channel, Durability, Error, Kind, Param, Payload, Queue, Record, Sql, Taken, ToParam, Transaction,
+    Adds, Channel, Durability, Error, Kind, Param, Payload, Record, Sql, Taken, ToParam, Transaction,
 };
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
+use tokio_postgres::types::ToSql;
 use tokio_postgres::Row;
 
 /// A transaction. It is rolled back if it is dropped.
@@ -24,6 +26,8 @@ pub struct PostgresTransaction<'a> {
     new: Collected,
     /// What is sent after that, in order.
     later: Vec<(&'static str, Values)>,
+    /// Read together with the locks, so that a publish needs no further round trip.
+    groups_version: i64,
     is_over: bool,
 }
 
@@ -45,8 +49,6 @@ struct Collected {
     keys: Keys,
     counts: Counts,
     descriptions: Descriptions,
-    jobs: Jobs,
-    done_jobs: DoneJobs,
 }
 
 /// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
@@ -76,6 +78,7 @@ impl<'a> PostgresTransaction<'a> {
             taken: HashMap::new(),
             new: Collected::default(),
             later: Vec::new(),
+            groups_version: 0,
             is_over: false,
         };
         let mut missing = this.lock(durability, adds)?;
@@ -111,12 +114,15 @@ impl<'a> PostgresTransaction<'a> {
             ("BEGIN", Vec::new()),
             (if durability == Durability::Disk { ON_DISK } else { SOON }, Vec::new()),
             (LOCK, vec![Box::new(names.clone())]),
+            ("SELECT groups_version FROM hubbub.hub", Vec::new()),
         ];
         first.extend(wanted.take());
         let mut found = self.connection.together(&first)?.into_iter().skip(2);
         self.channels.clear();
         self.taken.clear();
         self.know(&found.next().unwrap_or_default());
+        self.groups_version =
+            found.next().unwrap_or_default().first().map_or(-1, |row| row.get::<_, i32>(0).into());
         for row in found.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;
             let taken = Taken {
@@ -184,9 +190,8 @@ impl<'a> PostgresTransaction<'a> {
     }
 
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
-        let Collected { messages, keys, counts, descriptions, jobs, done_jobs } = &mut self.new;
-        let new =
-            [messages.take(), keys.take(), counts.take(), descriptions.take(), jobs.take(), done_jobs.take()];
+        let Collected { messages, keys, counts, descriptions } = &mut self.new;
+        let new = [messages.take(), keys.take(), counts.take(), descriptions.take()];
         new.into_iter().flatten().chain(self.later.drain(..)).collect()
     }
 
@@ -227,6 +232,41 @@ impl Transaction for PostgresTransaction<'_> {
         let id = self.channel(channel)?.id;
         let update = "UPDATE hubbub.channel SET last_seq = $2 WHERE id = $1 AND last_seq = 0";
         self.later.push((update, vec![Box::new(id), Box::new(seq as i64)]));
+        Ok(())
+    }
+
+    fn groups_version(&mut self) -> Result<i64, Error> {
+        Ok(self.groups_version)
+    }
+
+    fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
+        fn column<T: ToSql + Sync + Send + 'static>(
+            jobs: &[NewJob<'_>],
+            value: impl Fn(&NewJob<'_>) -> T,
+        ) -> Box<dyn ToSql + Sync + Send> {
+            Box::new(jobs.iter().map(value).collect::<Vec<_>>())
+        }
+
+        if groups.is_empty() || jobs.is_empty() {
+            return Ok(());
+        }
+        let insert = "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+            SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()), attempts, bytes, metadata, payload
+            FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[], $6::bigint[], $7::bigint[], $8::text[],
+                $9::bytea[]) WITH ORDINALITY AS new (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
+            WHERE id = ANY($1) ORDER BY n, id ON CONFLICT DO NOTHING";
+        let values: Values = vec![
+            Box::new(groups.to_vec()),
+            column(jobs, |job| job.key.map(str::to_owned)),
+            column(jobs, |job| job.owner.map(str::to_owned)),
+            column(jobs, |job| job.channel.map(str::to_owned)),
+            column(jobs, |job| job.due_ms),
+            column(jobs, |job| i64::from(job.attempts)),
+            column(jobs, |job| job.bytes() as i64),
+            column(jobs, |job| job.metadata.to_owned()),
+            column(jobs, |job| job.payload.to_vec()),
+        ];
+        self.later.push((insert, values));
         Ok(())
     }
 
@@ -405,41 +445,6 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn forget_access(&mut self, key: &str) -> Result<(), Error> {
         self.later.push(("DELETE FROM hubbub.access WHERE key = $1", vec![Box::new(key.to_owned())]));
-        Ok(())
-    }
-
-    fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error> {
-        let Queue { group, pattern, start_ms, used_ms, seen } = *queue;
-        let insert = "INSERT INTO hubbub.legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
-            VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT (server, group_name, pattern)
-            DO UPDATE SET start_ms = $4, used_ms = $5, seen = $6 RETURNING id";
-        let values: Values = vec![
-            Box::new(self.server),
-            Box::new(group.to_owned()),
-            Box::new(pattern.to_owned()),
-            Box::new(start_ms),
-            Box::new(used_ms),
-            Box::new(seen as i64),
-        ];
-        let id = self.now(insert, values)?.first().map(|row| row.get(0));
-        id.ok_or_else(|| Error::new(Kind::Other, "a queue has no number"))
-    }
-
-    fn set_job(&mut self, queue: i64, place: u64, attempt: u32, message: &str) -> Result<(), Error> {
-        self.new.jobs.push(queue, place as i64, attempt as i32, message.to_owned());
-        Ok(())
-    }
-
-    fn remove_job(&mut self, queue: i64, place: u64) -> Result<(), Error> {
-        self.new.done_jobs.push(queue, place as i64);
-        Ok(())
-    }
-
-    fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error> {
-        let delete = "DELETE FROM hubbub.legacy_queue WHERE server = $1 AND group_name = $2 AND pattern = $3";
-        let values: Values =
-            vec![Box::new(self.server), Box::new(group.to_owned()), Box::new(pattern.to_owned())];
-        self.later.push((delete, values));
         Ok(())
     }
 

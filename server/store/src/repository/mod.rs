@@ -1,6 +1,7 @@
 //! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
 
 pub mod attachment;
+pub mod groups;
 pub mod inbox;
 pub mod peers;
 pub mod queue;

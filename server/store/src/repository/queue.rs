@@ -37,6 +37,21 @@ impl NewJob<'_> {
     pub fn bytes(&self) -> usize {
         JOB_OVERHEAD + self.metadata.len() + self.payload.len()
     }
+
+    /// Returns the parameters of the statements that insert it.
+    pub(super) fn params(&self, queue: QueueId) -> Vec<Param<'_>> {
+        vec![
+            Param::Int(queue),
+            self.key.to_param(),
+            self.owner.to_param(),
+            self.channel.to_param(),
+            self.due_ms.to_param(),
+            self.attempts.to_param(),
+            Param::Int(self.bytes() as i64),
+            Param::Text(self.metadata),
+            Param::Bytes(self.payload),
+        ]
+    }
 }
 
 /// A stored job. The fields are those of [`NewJob`].
@@ -127,19 +142,7 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
         SET owner = excluded.owner, channel = excluded.channel, created_ms = excluded.created_ms,
             due_ms = excluded.due_ms, is_leased = false, fence = job.fence + 1, attempts = excluded.attempts,
             bytes = excluded.bytes, metadata = excluded.metadata, payload = excluded.payload";
-    let rows = jobs.iter().map(|job| {
-        vec![
-            Param::Int(queue),
-            job.key.to_param(),
-            job.owner.to_param(),
-            job.channel.to_param(),
-            job.due_ms.to_param(),
-            job.attempts.to_param(),
-            Param::Int(job.bytes() as i64),
-            Param::Text(job.metadata),
-            Param::Bytes(job.payload),
-        ]
-    });
+    let rows = jobs.iter().map(|job| job.params(queue));
     sql.execute_many(insert, &rows.collect::<Vec<_>>()).map(drop)
 }
 

@@ -29,10 +29,30 @@ pub(super) fn execute(connection: &Connection, sql: &str, params: &[&dyn ToParam
     Ok(bind(connection, sql, params)?.raw_execute()? as u64)
 }
 
+pub(super) fn execute_many(connection: &Connection, sql: &str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut statement = connection.prepare_cached(&translate(sql))?;
+    let run = |row: &Vec<Param<'_>>| {
+        set_params(&mut statement, row.iter().copied())?;
+        Ok(statement.raw_execute()? as u64)
+    };
+    rows.iter().map(run).collect()
+}
+
 fn bind<'c>(connection: &'c Connection, sql: &str, params: &[&dyn ToParam]) -> Result<CachedStatement<'c>> {
     let mut statement = connection.prepare_cached(&translate(sql))?;
+    set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
+    Ok(statement)
+}
+
+fn set_params<'a>(
+    statement: &mut CachedStatement<'_>,
+    params: impl Iterator<Item = Param<'a>>,
+) -> Result<()> {
     for (index, param) in (1_usize..).zip(params) {
-        match param.to_param() {
+        match param {
             Param::Null => statement.raw_bind_parameter(index, Null),
             Param::Int(number) => statement.raw_bind_parameter(index, number),
             Param::Text(text) => statement.raw_bind_parameter(index, text),
@@ -41,7 +61,7 @@ fn bind<'c>(connection: &'c Connection, sql: &str, params: &[&dyn ToParam]) -> R
             Param::Texts(list) => statement.raw_bind_parameter(index, serde_json::json!(list).to_string()),
         }?;
     }
-    Ok(statement)
+    Ok(())
 }
 
 /// Translates a shared statement.

@@ -5,8 +5,8 @@ use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use super::schema::ACTIVE_SHIFT;
 use crate::page::Found;
-use crate::{Channel, Error, Job, Keep, Kind, Page, Queue, Range, Reader, Sql, ToParam, Topic};
-use rusqlite::{params, Connection, OpenFlags, OptionalExtension, Result as Done, Row};
+use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam, Topic};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
@@ -267,50 +267,6 @@ impl Reader for SqliteReader {
             let _ = std::fs::remove_file(to);
         }
         written
-    }
-
-    fn queues(&self, each: &mut dyn FnMut(Queue<'_>, usize)) -> Result<(), Error> {
-        let select = "SELECT group_name, pattern, start_ms, used_ms, seen,
-            (SELECT count(*) FROM legacy_job WHERE legacy_job.queue = legacy_queue.id) FROM legacy_queue";
-        self.rows(&format!("{select} WHERE server = {}", self.server.unwrap_or_default()), |row| {
-            let queue = Queue {
-                group: row.get_ref(0)?.as_str()?,
-                pattern: row.get_ref(1)?.as_str()?,
-                start_ms: row.get(2)?,
-                used_ms: row.get(3)?,
-                seen: row.get::<_, i64>(4)? as u64,
-            };
-            each(queue, row.get::<_, i64>(5)? as usize);
-            Ok(())
-        })
-    }
-
-    fn jobs(
-        &self,
-        group: &str,
-        pattern: &str,
-        after: u64,
-        most: usize,
-        bytes: usize,
-    ) -> Result<(Vec<Job>, bool), Error> {
-        let select = "SELECT place, attempt, message FROM legacy_job
-            WHERE queue = (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2 AND server = ?4)
-            AND place > ?3 ORDER BY place";
-        self.read(|connection| {
-            let mut select = connection.prepare_cached(select)?;
-            let mut rows = select.query(params![group, pattern, after as i64, self.server])?;
-            let (mut jobs, mut total) = (Vec::new(), 0);
-            while let Some(row) = rows.next()? {
-                if jobs.len() >= most || total >= bytes {
-                    return Ok((jobs, true));
-                }
-                let place = row.get::<_, i64>(0)? as u64;
-                let job = Job { place, attempt: row.get(1)?, message: row.get(2)? };
-                total += job.message.len();
-                jobs.push(job);
-            }
-            Ok((jobs, false))
-        })
     }
 }
 

@@ -4,7 +4,7 @@ use super::counts::{Channels, Counts};
 use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
-use crate::{Channel, Error, Keep, Kind, Payload, Queue, Record, Row, Sql, Taken, ToParam, Transaction};
+use crate::{Channel, Error, Keep, Kind, Param, Payload, Record, Row, Sql, Taken, ToParam, Transaction};
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::collections::HashSet;
 use std::ops::Range;
@@ -192,6 +192,10 @@ impl Sql for SqliteTransaction<'_> {
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
         self.part(|this| dialect::execute(this.connection, sql, params))
+    }
+
+    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+        self.part(|this| dialect::execute_many(this.connection, sql, rows))
     }
 }
 
@@ -428,48 +432,6 @@ impl Transaction for SqliteTransaction<'_> {
         self.memory.last_place = self.last_place;
         self.state = State::Committed;
         Ok(())
-    }
-
-    fn set_queue(&mut self, queue: &Queue<'_>) -> Result<i64, Error> {
-        let Queue { group, pattern, start_ms, used_ms, seen } = *queue;
-        self.part(|this| {
-            let insert = "INSERT INTO legacy_queue (group_name, pattern, start_ms, used_ms, seen, server) VALUES (?1, ?2, ?3, ?4, ?5, ?6)
-                ON CONFLICT (server, group_name, pattern) DO UPDATE SET start_ms = ?3, used_ms = ?4, seen = ?5 RETURNING id";
-            let mut insert = this.connection.prepare_cached(insert)?;
-            insert.query_row(params![group, pattern, start_ms, used_ms, seen as i64, this.memory.server], |row| row.get(0))
-        })
-    }
-
-    fn set_job(&mut self, queue: i64, place: u64, attempt: u32, message: &str) -> Result<(), Error> {
-        self.part(|this| {
-            let insert =
-                "INSERT OR REPLACE INTO legacy_job (queue, place, attempt, message) VALUES (?1, ?2, ?3, ?4)";
-            this.connection.prepare_cached(insert)?.execute(params![
-                queue,
-                place as i64,
-                attempt,
-                message
-            ])?;
-            Ok(())
-        })
-    }
-
-    fn remove_job(&mut self, queue: i64, place: u64) -> Result<(), Error> {
-        self.part(|this| {
-            let delete = "DELETE FROM legacy_job WHERE queue = ?1 AND place = ?2";
-            this.connection.prepare_cached(delete)?.execute([queue, place as i64])?;
-            Ok(())
-        })
-    }
-
-    fn remove_queue(&mut self, group: &str, pattern: &str) -> Result<(), Error> {
-        self.part(|this| {
-            let jobs = "DELETE FROM legacy_job WHERE queue IN (SELECT id FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2 AND server = ?3)";
-            this.connection.prepare_cached(jobs)?.execute((group, pattern, this.memory.server))?;
-            let queue = "DELETE FROM legacy_queue WHERE group_name = ?1 AND pattern = ?2 AND server = ?3";
-            this.connection.prepare_cached(queue)?.execute((group, pattern, this.memory.server))?;
-            Ok(())
-        })
     }
 }
 

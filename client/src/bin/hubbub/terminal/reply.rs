@@ -69,9 +69,15 @@ fn read(ask: &Ask, raw: &RawValue) -> Result<Reply, serde_json::Error> {
         Op::Create => return done(format!("created {}", ask.text("channel"))),
         Op::Delete => return done(format!("deleted {}", ask.text("channel"))),
         Op::Cancel => return done(format!("cancelled {}{}", ask.text("schedule_id"), ask.text("key"))),
-        Op::Account | Op::Password | Op::Token | Op::Allow | Op::Deny | Op::Kick | Op::Ban | Op::Unban => {
-            return done(format!("{}: done", ask.name))
-        }
+        Op::Group
+        | Op::Account
+        | Op::Password
+        | Op::Token
+        | Op::Allow
+        | Op::Deny
+        | Op::Kick
+        | Op::Ban
+        | Op::Unban => return done(format!("{}: done", ask.name)),
         Op::Drain | Op::Shutdown => return done("draining".into()),
         // Done without words; or, for those that the terminal does itself, never asked.
         Op::Hello

@@ -1,0 +1,125 @@
+//! One consumer group with acknowledgement, and its members on this server.
+
+use crate::client::{Client, Terms};
+use crate::principal::Principal;
+use event_listener::Event;
+use hubbub_shared::names::Pattern;
+use indexmap::IndexMap;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The id of a group, which is also the id of its durable queue. It is never reused.
+pub type GroupId = i64;
+
+/// The pattern and the name of a group. They are unique together.
+pub type Key = (Pattern, Arc<str>);
+
+/// A group as the database defines it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct GroupDefinition {
+    /// Its id.
+    pub id: GroupId,
+    /// The channel or pattern.
+    pub pattern: String,
+    /// Its name.
+    pub name: String,
+    /// Its owner, unless it was created on a hub without accounts.
+    pub owner: Option<Principal>,
+}
+
+/// A consumer group. Its jobs are in the database.
+pub struct ConsumerGroup {
+    /// Its id.
+    pub id: GroupId,
+    /// Its pattern and name.
+    pub key: Key,
+    /// When this server began to enqueue for it.
+    pub added: Instant,
+    pub(super) owner: Mutex<Option<Principal>>,
+    members: Mutex<Members>,
+    was_joined: AtomicBool,
+    activity: Arc<Activity>,
+}
+
+#[derive(Default)]
+struct Members {
+    by_key: IndexMap<u64, (Arc<Client>, Terms)>,
+    /// The round-robin position.
+    next: usize,
+}
+
+/// Wakes the dispatcher.
+#[derive(Default)]
+pub(super) struct Activity {
+    pub event: Event,
+    /// The groups that have new jobs.
+    pub filled: Mutex<BTreeSet<GroupId>>,
+    /// The groups that have new members.
+    pub joined: Mutex<BTreeSet<GroupId>>,
+}
+
+impl ConsumerGroup {
+    pub(super) fn new(id: GroupId, key: Key, added: Instant, activity: Arc<Activity>) -> ConsumerGroup {
+        let (owner, members, was_joined) = Default::default();
+        ConsumerGroup { id, key, added, owner, members, was_joined, activity }
+    }
+
+    /// Returns the stored owner. Its account may have been deleted since.
+    pub fn owner(&self) -> Option<Principal> {
+        self.owner.lock().clone()
+    }
+
+    /// Returns its row, as far as this server knows it.
+    pub fn definition(&self) -> GroupDefinition {
+        let (pattern, name) = (self.key.0.to_string(), self.key.1.to_string());
+        GroupDefinition { id: self.id, pattern, name, owner: self.owner() }
+    }
+
+    /// Returns the number of members on this server.
+    pub fn member_count(&self) -> usize {
+        self.members.lock().by_key.len()
+    }
+
+    /// Returns the members on this server.
+    pub fn members(&self) -> Vec<Arc<Client>> {
+        self.members.lock().by_key.values().map(|(client, _)| client.clone()).collect()
+    }
+
+    /// Returns whether it has had a member on this server since the last call.
+    pub fn take_was_used(&self) -> bool {
+        self.was_joined.swap(false, Ordering::Relaxed) || self.member_count() > 0
+    }
+
+    /// Adds a member, or changes its terms.
+    pub(crate) fn join(&self, client: &Arc<Client>, terms: Terms) {
+        self.members.lock().by_key.insert(client.key, (client.clone(), terms));
+        self.was_joined.store(true, Ordering::Relaxed);
+        self.activity.joined.lock().insert(self.id);
+        self.activity.event.notify(1);
+    }
+
+    pub(crate) fn leave(&self, client: &Client) {
+        self.members.lock().by_key.swap_remove(&client.key);
+    }
+
+    /// Sums `capacity` over the members.
+    pub(super) fn capacity(&self, mut capacity: impl FnMut(&Client, &Terms) -> usize) -> usize {
+        self.members.lock().by_key.values().map(|(client, terms)| capacity(client, terms)).sum()
+    }
+
+    /// Returns the next member, round-robin, that `accepts` a job.
+    pub(super) fn next_member(
+        &self,
+        mut accepts: impl FnMut(&Client, &Terms) -> bool,
+    ) -> Option<(Arc<Client>, Terms)> {
+        let Members { by_key, next } = &mut *self.members.lock();
+        let mut indexes = (0..by_key.len()).map(|n| (*next + n) % by_key.len());
+        let index = indexes.find(|index| accepts(&by_key[*index].0, &by_key[*index].1))?;
+        *next = index + 1;
+        Some(by_key[index].clone())
+    }
+}

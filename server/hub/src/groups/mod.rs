@@ -1,0 +1,202 @@
+//! Consumer groups with acknowledgement, as far as they live in memory: a cache of the groups in the database, their
+//! members on this server, and the jobs that those hold.
+//!
+//! A cached group is attached to its channel or pattern like a subscriber, so a publish finds it at no extra cost. The
+//! server's dispatcher moves jobs between the database and [`Deliveries`].
+
+mod deliveries;
+pub(crate) mod group;
+
+pub use deliveries::{unknown_delivery, Capacity, Completion, Deliveries, Disposition, LeasedJob, OnCommit};
+pub use group::{ConsumerGroup, GroupDefinition, GroupId, Key};
+
+use crate::batch::Batch;
+use crate::channel_manager::ChannelManager;
+use event_listener::EventListener;
+use group::Activity;
+use hubbub_shared::encoding::Out;
+use hubbub_shared::names::{client_str, Pattern};
+use hubbub_shared::refusal::Refusal;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The consumer groups of one server.
+pub struct Groups {
+    /// The jobs that members hold.
+    pub deliveries: Deliveries,
+    cache: RwLock<Cache>,
+    /// Serializes changes. It is held while channels are locked, which `cache` never is.
+    changing: Mutex<()>,
+    activity: Arc<Activity>,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// The database's version of the groups, if the cache equals it.
+    version: Option<i64>,
+    by_key: BTreeMap<Key, Arc<ConsumerGroup>>,
+    by_id: HashMap<GroupId, Arc<ConsumerGroup>>,
+}
+
+impl Default for Groups {
+    fn default() -> Groups {
+        let activity = Arc::<Activity>::default();
+        let deliveries = Deliveries::new(activity.clone());
+        Groups { deliveries, cache: RwLock::default(), changing: Mutex::default(), activity }
+    }
+}
+
+impl Groups {
+    /// Returns the group with this pattern and name.
+    pub fn find(&self, key: &Key) -> Option<Arc<ConsumerGroup>> {
+        self.cache.read().by_key.get(key).cloned()
+    }
+
+    /// Returns the group with this id.
+    pub fn get(&self, id: GroupId) -> Option<Arc<ConsumerGroup>> {
+        self.cache.read().by_id.get(&id).cloned()
+    }
+
+    /// Returns all groups.
+    pub fn all(&self) -> Vec<Arc<ConsumerGroup>> {
+        self.cache.read().by_key.values().cloned().collect()
+    }
+
+    /// Returns the id and the number of members of each group that has members on this server.
+    pub fn member_counts(&self) -> Vec<(GroupId, usize)> {
+        let counts = self.all().into_iter().map(|group| (group.id, group.member_count()));
+        counts.filter(|(_, members)| *members > 0).collect()
+    }
+
+    /// Returns the version of the database that the cache equals, if any.
+    pub fn version(&self) -> Option<i64> {
+        self.cache.read().version
+    }
+
+    /// Returns the groups that cover a channel, and the [`Groups::version`] of that result.
+    pub fn matching(&self, channel: &str) -> (Vec<GroupId>, Option<i64>) {
+        let cache = self.cache.read();
+        let groups = cache.by_key.values().filter(|group| group.key.0.matches(channel));
+        (groups.map(|group| group.id).collect(), cache.version)
+    }
+
+    /// Adds a committed group ahead of the next [`Groups::reload`], or updates its owner.
+    ///
+    /// # Errors
+    /// Fails if there is no room for its channel.
+    pub fn add(
+        &self,
+        definition: GroupDefinition,
+        channels: &ChannelManager,
+        batch: &mut Batch,
+    ) -> Result<(), Refusal> {
+        let _changing = self.changing.lock();
+        self.cache.write().version = None;
+        self.insert(definition, channels, batch)
+    }
+
+    /// Removes a deleted group ahead of the next [`Groups::reload`], and ends the subscriptions of its members.
+    pub fn remove(&self, group: &ConsumerGroup, channels: &ChannelManager, batch: &mut Batch) {
+        let _changing = self.changing.lock();
+        self.cache.write().version = None;
+        self.evict(group, channels, batch);
+    }
+
+    /// Replaces the cache with a snapshot of the database that was requested at `read_at`.
+    pub fn reload(
+        &self,
+        version: i64,
+        snapshot: Vec<GroupDefinition>,
+        read_at: Instant,
+        channels: &ChannelManager,
+        batch: &mut Batch,
+    ) {
+        let _changing = self.changing.lock();
+        self.cache.write().version = None;
+        let ids: BTreeSet<GroupId> = snapshot.iter().map(|group| group.id).collect();
+        let mut is_exact = true;
+        for group in self.all().iter().filter(|group| !ids.contains(&group.id)) {
+            if group.added < read_at {
+                self.evict(group, channels, batch);
+            } else {
+                // It may be newer than the snapshot.
+                is_exact = false;
+            }
+        }
+
+        for definition in snapshot {
+            if let Err(refusal) = self.insert(definition, channels, batch) {
+                log::debug!("cannot load a group yet: {refusal}");
+                is_exact = false;
+            }
+        }
+        self.cache.write().version = is_exact.then_some(version);
+    }
+
+    /// Reports that jobs were committed for these groups.
+    pub fn notify_filled(&self, groups: &[GroupId]) {
+        if !groups.is_empty() {
+            self.activity.filled.lock().extend(groups);
+            self.activity.event.notify(1);
+        }
+    }
+
+    /// Takes the groups that were passed to [`Groups::notify_filled`].
+    pub fn take_filled(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.activity.filled.lock())
+    }
+
+    /// Takes the groups that have new members.
+    pub fn take_joined(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.activity.joined.lock())
+    }
+
+    /// Listens for new jobs, members and completions. Only the dispatcher may call this.
+    pub fn listen(&self) -> EventListener {
+        self.activity.event.listen()
+    }
+
+    fn insert(
+        &self,
+        GroupDefinition { id, pattern, name, owner }: GroupDefinition,
+        channels: &ChannelManager,
+        batch: &mut Batch,
+    ) -> Result<(), Refusal> {
+        let key: Key = (Pattern::parse(&pattern)?, client_str(&name)?.into());
+        match self.find(&key) {
+            Some(known) if known.id == id => {
+                *known.owner.lock() = owner;
+                return Ok(());
+            }
+            Some(successor) if successor.id > id => return Ok(()),
+            Some(deleted) => self.evict(&deleted, channels, batch),
+            None => {}
+        }
+
+        let group = Arc::new(ConsumerGroup::new(id, key.clone(), Instant::now(), self.activity.clone()));
+        *group.owner.lock() = owner;
+        channels.attach(&group, batch.now)?;
+        let mut cache = self.cache.write();
+        cache.by_id.insert(id, group.clone());
+        cache.by_key.insert(key, group);
+        Ok(())
+    }
+
+    fn evict(&self, group: &ConsumerGroup, channels: &ChannelManager, batch: &mut Batch) {
+        let mut cache = self.cache.write();
+        if cache.by_id.remove(&group.id).is_none() {
+            return;
+        }
+        cache.by_key.remove(&group.key);
+        drop(cache);
+
+        let pattern = &group.key.0;
+        for client in group.members() {
+            channels.unsubscribe(&client, pattern);
+            batch.write(&client, 0, |out| client.push(&Out::Closed(pattern.as_str()), out));
+        }
+        channels.detach(group);
+    }
+}

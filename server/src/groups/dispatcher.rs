@@ -1,0 +1,324 @@
+//! Moves jobs between the durable queue and the members on this server.
+//!
+//! Each round is one transaction without an fsync: it commits the members' answers, renews the leases of the jobs that
+//! they hold, and claims as many jobs as they can take. Work that arrives meanwhile forms the next batch.
+
+use crate::cluster::hints::{Hint, HintSubscription};
+use crate::engine::{Engine, Envelope, Failure};
+use crate::net::writer::Writer;
+use crate::operations::{DeadLetterQuotas, Server, Staged};
+use crate::rt;
+use futures::future::{select, Either, FutureExt};
+use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
+use hubbub_hub::{Batch, Now, Stamp};
+use hubbub_shared::encoding::MessageRef;
+use hubbub_store::repository::groups;
+use hubbub_store::repository::queue::{self, Claim, Job, Lease};
+use hubbub_store::{Error, Sql};
+use std::collections::{BTreeSet, HashMap};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The duration of a lease in the database. It bounds how long a killed server keeps jobs, whatever `wait` its members have.
+pub(super) const LEASE: Duration = Duration::from_secs(5);
+/// How often leases are renewed.
+pub(super) const RENEWAL: Duration = Duration::from_secs(1);
+/// The pause after a failed transaction. A guess.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often a member's full outbox is checked, and the pause after another server has locked the due jobs. A guess.
+const SHORT_PAUSE: Duration = Duration::from_millis(20);
+/// The limits of one round. Guesses at some milliseconds of holding the write lock.
+const MAX_COMPLETIONS: usize = 1_000;
+const MAX_GROUPS: usize = 16;
+const MAX_JOBS_PER_GROUP: usize = 256;
+const MAX_BYTES_PER_GROUP: usize = 512 << 10;
+
+/// The dispatcher of one server.
+pub(super) struct Dispatcher {
+    server: Arc<Server>,
+    writer: Arc<Writer>,
+    engine: Engine,
+    hints: HintSubscription,
+    /// When each group may have a due job. Groups that are known to be empty have no entry.
+    due: HashMap<GroupId, Instant>,
+    renew_at: Option<Instant>,
+    /// Whether the last transaction has failed. The next one then claims nothing, because a full disk may still accept
+    /// acknowledgements.
+    has_failed: bool,
+}
+
+/// The writes of one round.
+#[derive(Default)]
+struct Round {
+    completions: Vec<(Lease, Write)>,
+    renewals: Vec<Lease>,
+    claims: Vec<(GroupId, Claim)>,
+}
+
+enum Write {
+    Ack,
+    Nack(Duration),
+    Release,
+    DeadLetter(Failure, DeadLetterQuotas),
+}
+
+/// The results of a [`Round`], in its order.
+struct Committed {
+    /// For each completion, whether its lease was valid.
+    valid: Vec<bool>,
+    /// The name of the group of each discarded dead letter.
+    discarded: Vec<String>,
+    /// For each claim, its jobs and the time until the next one is due.
+    claimed: Vec<(Vec<Job>, Option<Duration>)>,
+}
+
+impl Dispatcher {
+    pub fn new(server: Arc<Server>, writer: Arc<Writer>, engine: Engine) -> Dispatcher {
+        let hints = engine.hints.subscribe(|hint| matches!(hint, Hint::Queue(_)));
+        Dispatcher { server, writer, engine, hints, due: HashMap::new(), renew_at: None, has_failed: false }
+    }
+
+    /// Dispatches until `stop` is closed and all completions are committed, or cannot be.
+    pub async fn run(mut self, stop: async_channel::Receiver<()>) {
+        let hub = self.server.hub.clone();
+        loop {
+            let activity = hub.groups.listen();
+            for group in hub.groups.take_filled() {
+                self.engine.hints.announce(Hint::Queue(group));
+            }
+            let hints = self.hints.next().now_or_never().unwrap_or_default();
+            self.mark_due(hints);
+
+            let mut batch = Batch::new(Now::read());
+            let (now, deadline) = (batch.now.instant, hub.groups.deliveries.expire(&mut batch));
+            for group in hub.groups.take_joined() {
+                self.due.insert(group, now);
+            }
+            let mut round = Round { renewals: self.renewals(deadline.is_some(), now), ..Round::default() };
+            let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
+            round.completions = self.writes(&completions);
+            let (groups, next_claim) = self.plan_claims(&mut round, now);
+
+            if !(round.completions.is_empty() && round.renewals.is_empty() && round.claims.is_empty()) {
+                self.commit(round, completions, groups).await;
+                if self.has_failed {
+                    if stop.is_closed() {
+                        return;
+                    }
+                    rt::sleep(RETRY_PAUSE).await;
+                }
+            } else if stop.is_closed() {
+                return;
+            } else {
+                let wake_at = [deadline, self.renew_at, next_claim].into_iter().flatten().min();
+                let hints = {
+                    let (hints, stopped) = (pin!(self.hints.next()), pin!(stop.recv()));
+                    let woken = select(hints, select(activity, stopped));
+                    match rt::before(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken).await {
+                        Some(Either::Left((hints, _))) => hints,
+                        _ => BTreeSet::new(),
+                    }
+                };
+                self.mark_due(hints);
+            }
+        }
+    }
+
+    fn mark_due(&mut self, hints: BTreeSet<Hint>) {
+        let now = Instant::now();
+        for hint in hints {
+            if let Hint::Queue(group) = hint {
+                // An earlier time keeps the group's position in the round-robin.
+                self.due.entry(group).and_modify(|at| *at = now.min(*at)).or_insert(now);
+            }
+        }
+    }
+
+    fn renewals(&mut self, has_deliveries: bool, now: Instant) -> Vec<Lease> {
+        if !has_deliveries {
+            self.renew_at = None;
+            return Vec::new();
+        }
+        if *self.renew_at.get_or_insert(now + RENEWAL) > now {
+            return Vec::new();
+        }
+        self.renew_at = Some(now + RENEWAL);
+        self.server
+            .hub
+            .groups
+            .deliveries
+            .leases()
+            .into_iter()
+            .map(|(job, fence)| Lease { job, fence })
+            .collect()
+    }
+
+    fn writes(&self, completions: &[Completion]) -> Vec<(Lease, Write)> {
+        let mut quotas = HashMap::new();
+        let write = |Completion { job, disposition, .. }: &Completion| {
+            let write = match disposition {
+                Disposition::Ack => Write::Ack,
+                Disposition::Retry(delay) => Write::Nack(*delay),
+                Disposition::Release => Write::Release,
+                Disposition::DeadLetter(reason) => {
+                    let (group, reason) = (job.group.key.1.to_string(), reason.clone());
+                    let quotas = quotas
+                        .entry(job.group.id)
+                        .or_insert_with(|| self.server.dead_letter_quotas(&job.group));
+                    Write::DeadLetter(Failure { group, reason, attempts: job.attempt }, quotas.clone())
+                }
+            };
+            (Lease { job: job.id, fence: job.fence }, write)
+        };
+        completions.iter().map(write).collect()
+    }
+
+    /// Adds a claim for the groups that have been due longest, if their members have capacity. Returns these groups, and
+    /// when to plan again.
+    fn plan_claims(&mut self, round: &mut Round, now: Instant) -> (Vec<Arc<ConsumerGroup>>, Option<Instant>) {
+        let hub = &self.server.hub;
+        if hub.is_draining() {
+            return (Vec::new(), None);
+        }
+        if std::mem::take(&mut self.has_failed) && !round.completions.is_empty() {
+            return (Vec::new(), None);
+        }
+
+        let (mut ready, mut wakeups) = (Vec::new(), Vec::new());
+        self.due.retain(|id, at| {
+            let Some(group) = hub.groups.get(*id).filter(|group| group.member_count() > 0) else {
+                return false;
+            };
+            if *at > now {
+                wakeups.push(*at);
+                return true;
+            }
+            let capacity = hub.groups.deliveries.capacity(&group);
+            if capacity.jobs > 0 {
+                ready.push((*at, capacity.jobs, group));
+            } else if capacity.is_backpressured {
+                wakeups.push(now + SHORT_PAUSE);
+            }
+            true
+        });
+
+        ready.sort_by_key(|(at, ..)| *at);
+        ready.truncate(MAX_GROUPS);
+        let bytes = MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2);
+        for (_, jobs, group) in &ready {
+            round.claims.push((group.id, Claim { jobs: MAX_JOBS_PER_GROUP.min(*jobs), bytes, lease: LEASE }));
+        }
+        (ready.into_iter().map(|(.., group)| group).collect(), wakeups.into_iter().min())
+    }
+
+    /// Commits a round, replies to the members, and delivers the jobs that were claimed for `groups`.
+    async fn commit(
+        &mut self,
+        round: Round,
+        mut completions: Vec<Completion>,
+        groups: Vec<Arc<ConsumerGroup>>,
+    ) {
+        let result = self.engine.store.transact_relaxed(move |sql| round.write(sql)).await;
+        self.has_failed = result.is_err();
+        let mut batch = Batch::new(Now::read());
+        for (index, completion) in completions.iter_mut().enumerate() {
+            if let Some(on_commit) = completion.on_commit.take() {
+                on_commit(result.as_ref().map(|done| done.valid[index]).map_err(Clone::clone), &mut batch);
+            }
+        }
+        let Ok(Committed { discarded, claimed, .. }) = result else {
+            self.server.hub.groups.deliveries.restore_completions(completions);
+            return self.writer.finish(batch).await;
+        };
+
+        for names in discarded.chunk_by(|a, b| a == b) {
+            log::warn!(
+                group = names[0].as_str(), discarded = names.len();
+                "discarded failed jobs: the group's owner has used up its quota of dead letters"
+            );
+        }
+        let hints = completions.iter().filter_map(|completion| match completion.disposition {
+            Disposition::Ack => None,
+            Disposition::Retry(_) | Disposition::Release => Some(Hint::Queue(completion.job.group.id)),
+            Disposition::DeadLetter(_) => Some(Hint::DeadLetters),
+        });
+        for hint in hints.collect::<BTreeSet<_>>() {
+            self.engine.hints.announce(hint);
+        }
+
+        for (group, (jobs, next_due)) in groups.into_iter().zip(claimed) {
+            let pause = if jobs.is_empty() { SHORT_PAUSE } else { Duration::ZERO };
+            match next_due {
+                Some(delay) => self.due.insert(group.id, Instant::now() + delay.max(pause)),
+                None => self.due.remove(&group.id),
+            };
+            for job in &jobs {
+                self.writer.pace(&mut batch).await;
+                self.deliver(&group, job, &mut batch);
+            }
+        }
+        self.writer.finish(batch).await;
+    }
+
+    fn deliver(&self, group: &Arc<ConsumerGroup>, job: &Job, batch: &mut Batch) {
+        let Lease { job: id, fence } = job.lease;
+        let leased = LeasedJob { group: group.clone(), id, fence, attempt: job.attempts };
+        let deliveries = &self.server.hub.groups.deliveries;
+        let Some((envelope, channel, payload)) = Envelope::decode(job) else {
+            log::error!(group = &*group.key.1, job = id; "deleting a job whose row in the database is damaged");
+            let completion = Completion { job: leased, disposition: Disposition::Ack, on_commit: None };
+            return deliveries.restore_completions(vec![completion]);
+        };
+
+        let at = Stamp::of(envelope.at_ms);
+        let message = MessageRef {
+            channel,
+            from: &envelope.from,
+            seq: envelope.seq,
+            id: Some(envelope.id),
+            origin: &envelope.origin,
+            at: at.as_str(),
+            payload,
+            via: None,
+            headers: envelope.headers.as_deref(),
+            reply: envelope.reply.as_deref(),
+        };
+        deliveries.deliver(leased, &message, batch);
+    }
+}
+
+impl Round {
+    fn write(&self, sql: &mut dyn Sql) -> Result<Committed, Error> {
+        let (mut valid, mut discarded) = (Vec::new(), Vec::new());
+        let is_same = |(_, a): &(Lease, Write), (_, b): &(Lease, Write)| match (a, b) {
+            (Write::Ack, Write::Ack) | (Write::Release, Write::Release) => true,
+            (Write::Nack(a), Write::Nack(b)) => a == b,
+            _ => false,
+        };
+        for run in self.completions.chunk_by(is_same) {
+            let leases: Vec<_> = run.iter().map(|(lease, _)| *lease).collect();
+            match &run[0].1 {
+                Write::Ack => valid.extend(queue::ack(sql, &leases)?),
+                Write::Nack(delay) => valid.extend(queue::nack(sql, &leases, *delay)?),
+                Write::Release => valid.extend(queue::release(sql, &leases)?),
+                Write::DeadLetter(failure, quotas) => {
+                    let staged = quotas.stage(sql, leases[0], failure)?;
+                    valid.push(staged != Staged::LeaseLost);
+                    discarded.extend((staged == Staged::Discarded).then(|| failure.group.clone()));
+                }
+            }
+        }
+
+        // Before the claims, which would take back jobs whose leases have expired during an outage.
+        groups::renew(sql, &self.renewals, LEASE)?;
+
+        let mut claimed = Vec::new();
+        for &(group, claim) in &self.claims {
+            let jobs = queue::claim(sql, group, claim)?;
+            let is_full = jobs.len() == claim.jobs;
+            claimed.push((jobs, if is_full { Some(Duration::ZERO) } else { queue::next_due(sql, group)? }));
+        }
+        Ok(Committed { valid, discarded, claimed })
+    }
+}

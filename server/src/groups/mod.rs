@@ -1,0 +1,245 @@
+//! The background tasks of consumer groups: they keep the cache of groups current, dispatch jobs, publish dead letters,
+//! backfill new groups, and remove unused ones. Every server runs them; [`crate::app`] starts them.
+
+mod dispatcher;
+
+use crate::cluster::hints::Hint;
+use crate::engine::{Engine, POLL_INTERVAL};
+use crate::net::writer::Writer;
+use crate::operations::{group_definition, Result, Server};
+use crate::rt;
+use dispatcher::{Dispatcher, LEASE, RENEWAL};
+use futures::channel::oneshot;
+use futures::future::join_all;
+use hubbub_hub::groups::GroupId;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Batch, Now};
+use hubbub_shared::limits::QUEUE_LIVES;
+use hubbub_shared::message_id::MessageId;
+use hubbub_shared::refusal::Code;
+use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
+use hubbub_store::repository::queue::{self, Claim};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often the last use of a group is stored, and unused groups are deleted.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The difference between the wall clock and the monotonic clock beyond which one round of expiry is skipped.
+const MAX_CLOCK_JUMP_MS: u64 = 60_000;
+/// Jobs of a deleted group that one transaction purges. A guess at ten milliseconds.
+const PURGE_BATCH: usize = 1_000;
+/// The dead letters of one commit. A guess at a millisecond of delivering.
+const DEAD_LETTERS: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: LEASE };
+
+/// A handle to the running tasks.
+pub struct GroupTasks {
+    context: Context,
+    stop: async_channel::Sender<()>,
+    stopped: oneshot::Receiver<()>,
+}
+
+#[derive(Clone)]
+struct Context {
+    server: Arc<Server>,
+    writer: Arc<Writer>,
+    engine: Engine,
+}
+
+impl GroupTasks {
+    /// Loads the groups and starts the tasks. Call it before anything is published. Returns `None` without a shared database.
+    ///
+    /// # Errors
+    /// `storage` if the groups cannot be read.
+    pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
+        let Ok(engine) = server.engine() else { return Ok(None) };
+        let context = Context { server: server.clone(), writer: writer.clone(), engine: engine.clone() };
+        context.reload().await?;
+
+        let ((stop, stopping), (sender, stopped)) = (async_channel::bounded(1), oneshot::channel());
+        let dispatcher = Dispatcher::new(server.clone(), writer.clone(), engine.clone());
+        rt::spawn(async move {
+            dispatcher.run(stopping).await;
+            let _ = sender.send(());
+        });
+        let (wake_maintenance, maintenance) = async_channel::bounded(1);
+        rt::spawn(context.clone().watch(wake_maintenance));
+        rt::spawn(context.clone().maintain(maintenance));
+        rt::spawn(context.clone().relay_dead_letters());
+        rt::spawn(context.clone().expire());
+        Ok(Some(GroupTasks { context, stop, stopped }))
+    }
+
+    /// Catches up with the cluster. Call it once this server is linked, before it accepts clients.
+    pub async fn on_linked(&self) {
+        let Context { server, engine, .. } = &self.context;
+        // Hints were lost until now. After an error, the next poll repeats this.
+        let _ = self.context.reload().await;
+
+        let others = server.cluster.everyone();
+        if others.servers.is_empty() && others.missing.is_empty() && !server.hub.groups.all().is_empty() {
+            // Running leases are probably those of a crashed server. A live one renews them in time.
+            let amount = LEASE - RENEWAL.mul_f32(1.5);
+            drop(engine.store.transact_relaxed(move |sql| groups::shorten_leases(sql, amount)));
+        }
+    }
+
+    /// Commits the results of the last deliveries, and publishes their dead letters. Call it once all clients are closed.
+    pub async fn stop(self) {
+        self.stop.close();
+        let _ = self.stopped.await;
+        if !self.context.server.hub.groups.all().is_empty() {
+            while self.context.publish_dead_letters().await == Ok(true) {}
+        }
+    }
+}
+
+impl Context {
+    /// Replaces the cache of groups, and re-authorizes the members of groups whose owner has changed.
+    async fn reload(&self) -> Result<()> {
+        let read_at = Instant::now();
+        // The version is read first: if the rows are newer, the next poll reloads them.
+        let read = self.engine.store.query(Tenant::default().id, |sql| {
+            Ok((groups::version(sql)?, groups::all(sql)?.into_iter().map(group_definition).collect()))
+        });
+        let (version, snapshot) = read.await?;
+
+        let (hub, mut batch) = (&self.server.hub, Batch::new(Now::read()));
+        let before: Vec<_> = hub.groups.all().into_iter().map(|group| (group.owner(), group)).collect();
+        hub.groups.reload(version, snapshot, read_at, &hub.channels, &mut batch);
+        for (_, group) in before.iter().filter(|(owner, group)| *owner != group.owner()) {
+            for member in group.members() {
+                self.server.reauthorize(&member, &mut batch);
+                self.writer.pace(&mut batch).await;
+            }
+        }
+        self.writer.finish(batch).await;
+        Ok(())
+    }
+
+    /// Polls the database, in place of lost hints and for expired leases. Stores when groups were last used.
+    async fn watch(self, wake_maintenance: async_channel::Sender<()>) {
+        let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
+        let changes = hints.subscribe(|hint| *hint == Hint::Groups);
+        let mut touched = HashMap::<GroupId, Instant>::new();
+        loop {
+            let active: Vec<_> = cache.member_counts().into_iter().map(|(group, _)| group).collect();
+            let poll = store.query(Tenant::default().id, move |sql| {
+                let due = if active.is_empty() { Vec::new() } else { groups::with_due_jobs(sql, &active)? };
+                Ok((groups::status(sql)?, due))
+            });
+            if let Ok((status, due)) = poll.await {
+                if cache.version() != Some(status.version) {
+                    let _ = self.reload().await;
+                }
+                for hint in due.into_iter().map(Hint::Queue) {
+                    hints.notify_local(&hint);
+                }
+                if status.has_dead_letters {
+                    hints.notify_local(&Hint::DeadLetters);
+                }
+                if status.needs_maintenance {
+                    let _ = wake_maintenance.try_send(());
+                }
+            }
+
+            touched.retain(|_, at| at.elapsed() < EXPIRY_INTERVAL);
+            let untouched = cache.all().into_iter().filter(|group| !touched.contains_key(&group.id));
+            let used: Vec<_> =
+                untouched.filter(|group| group.take_was_used()).map(|group| group.id).collect();
+            if !used.is_empty() {
+                touched.extend(used.iter().map(|group| (*group, Instant::now())));
+                drop(store.transact_relaxed(move |sql| groups::touch(sql, &used)));
+            }
+            rt::before(Instant::now() + POLL_INTERVAL, changes.next()).await;
+        }
+    }
+
+    /// Resumes backfills, and purges the jobs of deleted groups.
+    async fn maintain(self, wakeups: async_channel::Receiver<()>) {
+        while wakeups.recv().await.is_ok() {
+            while self.maintain_once().await == Ok(true) {}
+        }
+    }
+
+    /// Does one page of each piece of maintenance. Returns whether there was any.
+    async fn maintain_once(&self) -> Result<bool> {
+        let (store, tenant) = (&self.engine.store, Tenant::default().id);
+        let now = MessageId::place_at(Now::read().unix_ms);
+        let backfills = store.query(tenant, move |sql| groups::backfills(sql, now)).await?;
+        let has_backfills = !backfills.is_empty();
+        let server = self.server.hub.channels.history.id(0).server;
+        for backfill in backfills {
+            self.engine.advance_backfill(backfill, server, tenant).await?;
+        }
+        Ok(store.transact_relaxed(|sql| groups::purge(sql, PURGE_BATCH)).await? || has_backfills)
+    }
+
+    async fn relay_dead_letters(self) {
+        let staged = self.engine.hints.subscribe(|hint| *hint == Hint::DeadLetters);
+        loop {
+            staged.next().await;
+            while self.publish_dead_letters().await == Ok(true) {}
+        }
+    }
+
+    /// Publishes one batch of staged dead letters. Returns whether there were any.
+    async fn publish_dead_letters(&self) -> Result<bool> {
+        let store = &self.engine.store;
+        let claim = store.transact_relaxed(|sql| match queue::find(sql, DEAD_LETTER_QUEUE)? {
+            Some(id) => queue::claim(sql, id, DEAD_LETTERS),
+            None => Ok(Vec::new()),
+        });
+        let jobs = claim.await?;
+
+        let (mut receipts, mut batch) = (Vec::new(), Batch::new(Now::read()));
+        for job in &jobs {
+            self.writer.pace(&mut batch).await;
+            let receipt = self.server.publish_dead_letter(job, &mut batch);
+            receipts.push(async move { receipt?.await });
+        }
+        self.writer.finish(batch).await;
+
+        let (mut damaged, mut failed) = (Vec::new(), Vec::new());
+        for (job, result) in jobs.iter().zip(join_all(receipts).await) {
+            match result {
+                Ok(_) => {}
+                Err(refusal) if refusal.code == Code::Internal => {
+                    log::error!(job = job.lease.job; "deleting a dead letter: {refusal}");
+                    damaged.push(job.lease);
+                }
+                Err(_) => failed.push(job.lease),
+            }
+        }
+        if !damaged.is_empty() || !failed.is_empty() {
+            let write = store.transact_relaxed(move |sql| {
+                queue::ack(sql, &damaged)?;
+                queue::nack(sql, &failed, POLL_INTERVAL)
+            });
+            write.await?;
+            return Ok(false);
+        }
+        Ok(!jobs.is_empty())
+    }
+
+    /// Deletes unused groups. The first round comes after an interval, so that workers can return after a long downtime.
+    async fn expire(self) {
+        loop {
+            let before = Now::read();
+            rt::sleep(EXPIRY_INTERVAL).await;
+            let now = Now::read();
+            let expected_ms = before.unix_ms + (now.instant - before.instant).as_millis() as i64;
+            if now.unix_ms.abs_diff(expected_ms) > MAX_CLOCK_JUMP_MS
+                || self.server.hub.groups.all().is_empty()
+            {
+                continue;
+            }
+
+            let expire = self.engine.store.transact_relaxed(|sql| groups::expire(sql, QUEUE_LIVES));
+            for group in expire.await.unwrap_or_default() {
+                log::info!(group = group.name.as_str(), channel = group.pattern.as_str(); "deleted an unused group");
+                self.engine.hints.announce(Hint::Groups);
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Imports consumer groups, of which each server had its own queue.
+
+use crate::engine::GroupJob;
+use hubbub_hub::{Now, Principal};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::event::Message;
+use hubbub_shared::message_id::MessageId;
+use hubbub_store::repository::groups;
+use hubbub_store::repository::queue::QueueId;
+use hubbub_store::{Error, Record, Sql, Transaction};
+use std::collections::HashMap;
+
+/// Jobs that are converted at a time. Each may have a megabyte.
+const PAGE: usize = 100;
+
+/// Merges the queues of each group into one, and sets the owners.
+pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
+    for row in sql
+        .query("SELECT id, group_name, pattern, start_ms, seen, server FROM legacy_queue ORDER BY id", &[])?
+    {
+        let (id, name, pattern): (i64, &str, &str) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let group = match groups::find(sql, name, pattern)? {
+            Some(group) => group,
+            None => groups::create(sql, name, pattern, None, 0)?,
+        };
+        import_jobs(sql, id, group.queue)?;
+
+        // After a crash, the messages after `seen` are only in the history.
+        let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).place);
+        groups::add_backfill(sql, &group, row.get(5)?, after, MessageId::place_at(Now::read().unix_ms))?;
+        sql.execute("DELETE FROM legacy_job WHERE queue = $1", &[&id])?;
+        sql.execute("DELETE FROM legacy_queue WHERE id = $1", &[&id])?;
+    }
+    import_owners(sql)
+}
+
+fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result<(), Error> {
+    let select = "SELECT place, attempt, message FROM legacy_job WHERE queue = $1 AND place > $2 ORDER BY place LIMIT $3";
+    let mut after = -1_i64;
+    loop {
+        let rows = sql.query(select, &[&legacy, &after, &PAGE])?;
+        let Some(last) = rows.last() else { return Ok(()) };
+        after = last.get(0)?;
+
+        let mut jobs = Vec::new();
+        for row in &rows {
+            match convert(row.get(2)?, row.get(1)?) {
+                Some(job) => jobs.push(job),
+                None => log::warn!("skipping a job of an earlier version, because its row is damaged"),
+            }
+        }
+        GroupJob::enqueue(sql, &[group], &jobs)?;
+    }
+}
+
+fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
+    let message: Message = serde_json::from_str(message).ok()?;
+    let (id, headers) = (message.id?, message.headers_json());
+    let record = Record {
+        place: id.place,
+        seq: message.seq,
+        origin: &message.origin,
+        server: Some(id.server),
+        at_ms: chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis(),
+        from: &message.from,
+        payload: Payload::Json(message.data.get()),
+        headers: headers.as_deref(),
+        reply: message.reply.as_deref(),
+    };
+
+    let mut job = GroupJob::new(&message.channel, &record, id.server);
+    (job.due_ms, job.attempts) = (Some(record.at_ms.min(Now::read().unix_ms)), attempts);
+    Some(job)
+}
+
+/// Converts the rows `group/NAME/PATTERN` of the old access table. A group that has an owner keeps it.
+fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
+    let rows = sql.query("DELETE FROM access WHERE key LIKE 'group/%' RETURNING key, entry", &[])?;
+    if rows.is_empty() {
+        return Ok(());
+    }
+
+    let mut entries = HashMap::<&str, Option<&str>>::new();
+    for row in &rows {
+        entries.insert(row.get(0)?, row.get(1)?);
+    }
+    for group in groups::all(sql)?.iter().filter(|group| group.owner.is_none()) {
+        let key = format!("group/{}/{}", group.name, group.pattern);
+        let Some(Some(entry)) = entries.get(key.as_str()) else { continue };
+        // An unreadable owner must not open the group to others.
+        let owner = serde_json::from_str(entry).map_or(Principal::Operator, |Entry::GroupOwner(it)| it);
+        let owner = serde_json::to_string(&owner).expect("a principal serializes to JSON");
+        groups::set_owner(sql, group.queue, Some(&owner))?;
+    }
+    Ok(())
+}
+
+#[derive(serde::Deserialize)]
+enum Entry {
+    GroupOwner(Principal),
+}

@@ -1,0 +1,297 @@
+//! Consumer groups with acknowledgement. Each has one [`queue`], whose id is also the id of the group.
+//!
+//! Servers cache the groups. Every change increments [`version`] under [`super::lock_hub`], so one read validates a cache.
+
+use super::queue::{self, Lease, NewJob, QueueId};
+use crate::{Error, Row, Sql};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The name of the queue in which failed jobs wait until they are published as dead letters.
+pub const DEAD_LETTER_QUEUE: &str = "dead-letters";
+
+/// A group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Group {
+    /// Its id.
+    pub queue: QueueId,
+    /// Its name.
+    pub name: String,
+    /// Its channel or pattern.
+    pub pattern: String,
+    /// The principal that owns it, as JSON.
+    pub owner: Option<String>,
+}
+
+/// A range of history that still has to be copied into a group's queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backfill {
+    /// Its id.
+    pub id: i64,
+    /// The group.
+    pub queue: QueueId,
+    /// The group's channel or pattern.
+    pub pattern: String,
+    /// Restricts it to the messages that this server accepted.
+    pub server: Option<u16>,
+    /// The place after which it continues.
+    pub after: u64,
+    /// Its last place.
+    pub until: u64,
+}
+
+/// The state that every server polls.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Status {
+    /// See [`version`].
+    pub version: i64,
+    /// Whether a backfill is unfinished, or a deleted group still has to be purged.
+    pub needs_maintenance: bool,
+    /// Whether jobs in [`DEAD_LETTER_QUEUE`] are due.
+    pub has_dead_letters: bool,
+}
+
+/// Returns the version of the set of groups and their owners.
+pub fn version(sql: &mut (impl Sql + ?Sized)) -> Result<i64, Error> {
+    sql.query_one("SELECT groups_version FROM hub", &[])?.get(0)
+}
+
+/// Returns the version, and whether there is background work.
+pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
+    let select = "SELECT groups_version,
+            EXISTS (SELECT 1 FROM group_backfill) OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL),
+            EXISTS (SELECT 1 FROM job WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms <= now_ms())
+        FROM hub";
+    let row = sql.query_one(select, &[&DEAD_LETTER_QUEUE])?;
+    Ok(Status { version: row.get(0)?, needs_maintenance: row.get(1)?, has_dead_letters: row.get(2)? })
+}
+
+/// Returns all groups.
+pub fn all(sql: &mut dyn Sql) -> Result<Vec<Group>, Error> {
+    let select = "SELECT queue, name, pattern, owner FROM consumer_group WHERE name IS NOT NULL";
+    sql.query(select, &[])?.iter().map(decode).collect()
+}
+
+/// Returns the groups of exactly this channel, and all groups with a wildcard.
+pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<Group>, Error> {
+    let select = "SELECT queue, name, pattern, owner FROM consumer_group
+        WHERE name IS NOT NULL AND (pattern = $1 OR pattern LIKE '%*%' OR pattern LIKE '%>')";
+    sql.query(select, &[&channel])?.iter().map(decode).collect()
+}
+
+/// Returns the group with this name and pattern.
+pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group>, Error> {
+    let select = "SELECT queue, name, pattern, owner FROM consumer_group WHERE name = $1 AND pattern = $2";
+    sql.query_opt(select, &[&name, &pattern])?.as_ref().map(decode).transpose()
+}
+
+/// Returns the number of all groups, and of those that `owner` owns.
+pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), Error> {
+    let select =
+        "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END) FROM consumer_group WHERE name IS NOT NULL";
+    let row = sql.query_one(select, &[&owner])?;
+    Ok((row.get(0)?, row.get(1)?))
+}
+
+/// Creates a group that does not exist. Dead letters up to `place` are not its own.
+pub fn create(
+    sql: &mut dyn Sql,
+    name: &str,
+    pattern: &str,
+    owner: Option<&str>,
+    place: u64,
+) -> Result<Group, Error> {
+    bump_version(sql)?;
+    let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
+    let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_place)
+        VALUES ($1, $2, $3, $4, now_ms(), $5)";
+    sql.execute(insert, &[&queue, &name, &pattern, &owner, &place])?;
+    Ok(Group { queue, name: name.to_owned(), pattern: pattern.to_owned(), owner: owner.map(str::to_owned) })
+}
+
+/// Sets the owner of a group.
+pub fn set_owner(sql: &mut dyn Sql, group: QueueId, owner: Option<&str>) -> Result<(), Error> {
+    bump_version(sql)?;
+    sql.execute("UPDATE consumer_group SET owner = $2 WHERE queue = $1", &[&group, &owner]).map(drop)
+}
+
+/// Deletes a group, and frees its name. Its jobs are left to [`purge`].
+pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
+    bump_version(sql)?;
+    sql.execute("UPDATE consumer_group SET name = NULL WHERE queue = $1", &[&group])?;
+    sql.execute("UPDATE queue SET name = $2 WHERE id = $1", &[&group, &format!("deleted-group/{group}")])?;
+    sql.execute("DELETE FROM group_backfill WHERE queue = $1", &[&group]).map(drop)
+}
+
+/// Deletes at most `limit` jobs of a deleted group, and its queue once that is empty. Returns whether there was one.
+pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
+    let select = "SELECT queue FROM consumer_group WHERE name IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED";
+    let Some(row) = sql.query_opt(select, &[])? else { return Ok(false) };
+    let group: QueueId = row.get(0)?;
+    let delete = "DELETE FROM job WHERE id IN (SELECT id FROM job WHERE queue = $1 LIMIT $2)";
+    if sql.execute(delete, &[&group, &limit])? < limit as u64 {
+        queue::delete(sql, group)?;
+    }
+    Ok(true)
+}
+
+/// Records that groups have members now.
+pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
+    sql.execute("UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)", &[&groups]).map(drop)
+}
+
+/// Deletes the groups that were not used for `lifetime`, and dead letter quotas of that age. Returns the groups.
+pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error> {
+    let lifetime = lifetime.as_millis() as i64;
+    super::lock_hub(sql)?;
+    sql.execute("DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1", &[&lifetime])?;
+
+    let select = "SELECT queue, name, pattern, owner FROM consumer_group
+        WHERE name IS NOT NULL AND used_ms < now_ms() - $1 FOR UPDATE";
+    let expired = sql.query(select, &[&lifetime])?.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+    for group in &expired {
+        delete(sql, group.queue)?;
+    }
+    Ok(expired)
+}
+
+/// Returns the number of a group's jobs that wait, and of those that are leased. The cost is linear in their number.
+pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error> {
+    let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
+        (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
+    let row = sql.query_one(select, &[&group])?;
+    let (all, leased): (u64, u64) = (row.get(0)?, row.get(1)?);
+    Ok((all - leased, leased))
+}
+
+/// Returns those of the groups that have a due job.
+pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueId>, Error> {
+    let select = "SELECT id FROM queue
+        WHERE id = ANY($1) AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
+    sql.query(select, &[&groups])?.iter().map(|row| row.get(0)).collect()
+}
+
+/// Adds jobs to each of the groups, except for those whose key the group has. See [`crate::Transaction::enqueue_for_groups`].
+pub(crate) fn enqueue(
+    sql: &mut (impl Sql + ?Sized),
+    groups: &[QueueId],
+    jobs: &[NewJob<'_>],
+) -> Result<(), Error> {
+    let insert =
+        "INSERT INTO job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9 FROM queue WHERE id = $1
+        ON CONFLICT DO NOTHING";
+    for group in groups {
+        sql.execute_many(insert, &jobs.iter().map(|job| job.params(*group)).collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+/// Like [`queue::extend`], with one statement per distinct fencing token, and without a result.
+pub fn renew(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<(), Error> {
+    let mut by_fence = BTreeMap::<i64, Vec<i64>>::new();
+    for lease in leases {
+        by_fence.entry(lease.fence).or_default().push(lease.job);
+    }
+    for (fence, jobs) in by_fence {
+        let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = ANY($1) AND fence = $2";
+        sql.execute(update, &[&jobs, &fence, &(duration.as_millis() as i64)])?;
+    }
+    Ok(())
+}
+
+/// Moves the end of all running leases of groups forward by `amount`. They stay valid, and can be renewed.
+pub fn shorten_leases(sql: &mut dyn Sql, amount: Duration) -> Result<(), Error> {
+    let update = "UPDATE job SET due_ms = due_ms - $1
+        WHERE queue IN (SELECT queue FROM consumer_group) AND due_ms > now_ms() AND is_leased";
+    sql.execute(update, &[&(amount.as_millis() as i64)]).map(drop)
+}
+
+/// Locks a leased job, and returns its metadata and its size in bytes. Returns `None` if the lease is invalid.
+pub fn lock_job(sql: &mut dyn Sql, lease: Lease) -> Result<Option<(String, u64)>, Error> {
+    let select = "SELECT metadata, bytes FROM job WHERE id = $1 AND fence = $2 FOR UPDATE";
+    let row = sql.query_opt(select, &[&lease.job, &lease.fence])?;
+    row.map(|row| Ok((row.get(0)?, row.get(1)?))).transpose()
+}
+
+/// Moves a locked job to [`DEAD_LETTER_QUEUE`], with new metadata.
+pub fn dead_letter(sql: &mut dyn Sql, job: i64, metadata: &str) -> Result<(), Error> {
+    let queue = queue::open(sql, DEAD_LETTER_QUEUE)?;
+    let update = "UPDATE job SET queue = $2, metadata = $3, key = NULL, due_ms = now_ms(), is_leased = false,
+        fence = fence + 1 WHERE id = $1";
+    sql.execute(update, &[&job, &queue, &metadata]).map(drop)
+}
+
+/// Charges a dead letter to a quota of `limit` bytes. Returns false, and charges nothing, if it does not fit.
+pub fn charge_dead_letter(sql: &mut dyn Sql, scope: &str, bytes: u64, limit: u64) -> Result<bool, Error> {
+    let insert = "INSERT INTO dead_letter_usage VALUES ($1, now_ms(), 0) ON CONFLICT (scope) DO NOTHING";
+    sql.execute(insert, &[&scope])?;
+    let update = "UPDATE dead_letter_usage SET bytes = bytes + $2 WHERE scope = $1 AND bytes + $2 <= $3";
+    Ok(sql.execute(update, &[&scope, &bytes, &limit])? > 0)
+}
+
+/// Returns the place up to which a group's dead letters were retried, or `None` if it was deleted.
+pub fn retried_place(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
+    let select = "SELECT retried_place FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
+    sql.query_opt(select, &[&group])?.map(|row| row.get(0)).transpose()
+}
+
+/// Advances [`retried_place`] if it is still `from`, and returns whether it was.
+pub fn advance_retried_place(sql: &mut dyn Sql, group: QueueId, from: u64, to: u64) -> Result<bool, Error> {
+    let update = "UPDATE consumer_group SET retried_place = $3 WHERE queue = $1 AND retried_place = $2";
+    Ok(sql.execute(update, &[&group, &from, &to])? > 0)
+}
+
+/// Requests that the messages after the place `after`, up to `until`, are copied into a group's queue.
+pub fn add_backfill(
+    sql: &mut dyn Sql,
+    group: &Group,
+    server: Option<u16>,
+    after: u64,
+    until: u64,
+) -> Result<Backfill, Error> {
+    let insert = "INSERT INTO group_backfill (queue, server, after_place, until_place)
+        VALUES ($1, $2, $3, $4) RETURNING id";
+    let id = sql.query_one(insert, &[&group.queue, &server, &after, &until])?.get(0)?;
+    Ok(Backfill { id, queue: group.queue, pattern: group.pattern.clone(), server, after, until })
+}
+
+/// Returns the unfinished backfills whose range ends before `place`.
+pub fn backfills(sql: &mut dyn Sql, place: u64) -> Result<Vec<Backfill>, Error> {
+    let select = "SELECT id, queue, pattern, server, after_place, until_place
+        FROM group_backfill JOIN consumer_group USING (queue) WHERE until_place < $1 ORDER BY id";
+    let decode = |row: &Row| {
+        Ok(Backfill {
+            id: row.get(0)?,
+            queue: row.get(1)?,
+            pattern: row.get(2)?,
+            server: row.get(3)?,
+            after: row.get(4)?,
+            until: row.get(5)?,
+        })
+    };
+    sql.query(select, &[&place])?.iter().map(decode).collect()
+}
+
+/// Advances a backfill to the place `after`, or finishes it with `None`. Returns false if another server has done so.
+pub fn advance_backfill(sql: &mut dyn Sql, backfill: &Backfill, after: Option<u64>) -> Result<bool, Error> {
+    let changed = match after {
+        Some(after) => sql.execute(
+            "UPDATE group_backfill SET after_place = $3 WHERE id = $1 AND after_place = $2",
+            &[&backfill.id, &backfill.after, &after],
+        ),
+        None => sql.execute(
+            "DELETE FROM group_backfill WHERE id = $1 AND after_place = $2",
+            &[&backfill.id, &backfill.after],
+        ),
+    };
+    Ok(changed? > 0)
+}
+
+fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
+    sql.execute("UPDATE hub SET groups_version = groups_version % 2000000000 + 1", &[]).map(drop)
+}
+
+fn decode(row: &Row) -> Result<Group, Error> {
+    Ok(Group { queue: row.get(0)?, name: row.get(1)?, pattern: row.get(2)?, owner: row.get(3)? })
+}

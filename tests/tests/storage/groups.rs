@@ -1,0 +1,280 @@
+//! Consumer groups and their jobs live in the database.
+
+use hubbub_tests::disk::Store;
+use hubbub_tests::{on_every_store, wait, Client, Disk, Encoding, Event, Hub, Program};
+use serde_json::{json, Value};
+
+on_every_store!(
+    a_new_group_and_its_leased_job_survive_a_kill,
+    an_acknowledged_job_stays_done_after_a_kill,
+    deleting_a_channel_deletes_its_jobs,
+    deleting_a_group_deletes_its_jobs_and_ends_its_subscriptions,
+    dead_letters_are_retried_once_and_only_by_their_group,
+    a_repeated_key_enqueues_one_job,
+    history_precedes_new_jobs_of_a_group_with_since,
+    a_group_of_the_same_name_cannot_evict_dead_letters,
+    staged_queues_of_several_servers_are_merged,
+);
+
+const JOIN: &str = "subscribe jobs group=workers ack=on";
+
+fn member(hub: &Hub, subscribe: &str) -> Client {
+    let mut client = hub.client(Encoding::Json);
+    client.ask(subscribe).ok();
+    client
+}
+
+/// Answers the next job with `ack` or `nack`, and returns it.
+fn answer(member: &mut Client, verb: &str) -> Event {
+    let job = member.event();
+    member.ask(&format!("{verb} {}", job.get("delivery").as_str().unwrap())).ok();
+    job
+}
+
+fn groups(client: &mut Client) -> Value {
+    client.ask("groups").json()["groups"].clone()
+}
+
+/// Returns the number of waiting and leased jobs of the only group.
+fn jobs(client: &mut Client) -> u64 {
+    let groups = groups(client);
+    groups[0]["waiting"].as_u64().unwrap() + groups[0]["in_flight"].as_u64().unwrap()
+}
+
+fn login(hub: &Hub, name: &str, rules: &str) -> Client {
+    let mut operator = hub.operator();
+    operator.ask(&format!("account add {name} {rules}")).ok();
+    let token = operator.ask(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned();
+    let mut client = hub.client(Encoding::Json);
+    client.ask(&format!("login {token}")).ok();
+    client
+}
+
+fn a_new_group_and_its_leased_job_survive_a_kill(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut worker = member(&hub, &format!("{JOIN} wait=1d"));
+    hub.operator().ask("publish jobs resize").ok();
+    let first = worker.event();
+    hub.kill();
+
+    let hub = disk.hub().start();
+    let second = member(&hub, JOIN).event();
+    assert_eq!(second.get("attempt"), 2);
+    for field in ["data", "from", "origin", "seq", "at"] {
+        assert_eq!(first.get(field), second.get(field));
+    }
+}
+
+fn an_acknowledged_job_stays_done_after_a_kill(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut worker = member(&hub, JOIN);
+    hub.operator().ask("publish jobs resize").ok();
+    answer(&mut worker, "ack");
+    hub.kill();
+    assert_eq!(jobs(&mut disk.hub().start().operator()), 0);
+}
+
+fn deleting_a_channel_deletes_its_jobs(disk: &Disk) {
+    let hub = disk.hub().start();
+    member(&hub, "subscribe jobs.* group=workers ack=on").ask("unsubscribe jobs.*").ok();
+    let mut operator = hub.operator();
+    for line in ["create jobs.a keep=1h", "publish jobs.a 1", "publish jobs.b 2", "publish jobs.c 3"] {
+        operator.ask(line).ok();
+    }
+    assert_eq!(jobs(&mut operator), 3);
+
+    operator.ask("delete jobs.a").ok();
+    operator.ask("delete jobs.b").ok();
+    wait::until("the jobs to be deleted", || (jobs(&mut operator) == 1).then_some(()));
+    assert_eq!(member(&hub, "subscribe jobs.* group=workers ack=on").event().get("channel"), "jobs.c");
+}
+
+fn deleting_a_group_deletes_its_jobs_and_ends_its_subscriptions(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut worker = member(&hub, JOIN);
+    let mut operator = hub.operator();
+    operator.ask("publish jobs first").ok();
+    operator.ask("publish jobs second").ok();
+    assert_eq!(worker.event().get("data"), "first");
+
+    Program::hubbub(&hub, ["groups", "--delete", "workers", "jobs"]).finish().ok();
+    assert!(worker.event().line.contains("jobs"));
+    assert_eq!((groups(&mut operator), hub.stat("subscriptions")), (json!([]), 0));
+    assert_eq!(operator.ask("publish jobs unheard").json()["subscribers"], 0);
+    assert_eq!(operator.ask("group delete workers jobs").code(), "bad-argument");
+
+    worker.ask(JOIN).ok();
+    operator.ask("publish jobs new").ok();
+    assert_eq!(answer(&mut worker, "ack").get("data"), "new");
+    wait::until("the old jobs to be purged", || {
+        (disk.sql("SELECT count(*) FROM job WHERE channel = 'jobs'") == ["0"]).then_some(())
+    });
+}
+
+fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut watcher = member(&hub, "subscribe $dead.workers");
+    let [mut worker, mut namesake] = ["jobs", "other"]
+        .map(|channel| member(&hub, &format!("subscribe {channel} group=workers ack=on attempts=1")));
+    let mut operator = hub.operator();
+    operator.ask_object(json!({"op": "publish", "channel": "jobs", "data": [1], "headers": {"k": "v"}})).ok();
+    operator.ask("publish other x").ok();
+    for member in [&mut worker, &mut namesake] {
+        answer(member, "nack");
+        watcher.event();
+    }
+
+    operator.ask("group retry workers jobs").ok();
+    let job = answer(&mut worker, "ack");
+    let fields = ["channel", "data", "headers", "attempt"].map(|field| job.get(field).clone());
+    assert_eq!(fields, [json!("jobs"), json!([1]), json!({"k": "v"}), json!(1)]);
+    operator.ask("group retry workers jobs").ok();
+    assert_eq!(disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"), ["0"]);
+}
+
+fn keyed(data: &str) -> Value {
+    json!({"op": "publish", "channel": "jobs", "data": data, "once": format!("{data}-1")})
+}
+
+fn a_repeated_key_enqueues_one_job(disk: &Disk) {
+    let hub = disk.hub().start();
+    let (mut worker, mut publisher) = (member(&hub, JOIN), hub.operator());
+    let first = publisher.ask_object(keyed("resize")).json().clone();
+    answer(&mut worker, "ack");
+    assert_eq!(publisher.ask_object(keyed("resize")).json(), &first);
+    assert_eq!(jobs(&mut publisher), 0);
+}
+
+#[test]
+fn a_failed_enqueue_delivers_live_and_can_be_repeated() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    let (mut worker, mut subscriber) = (member(&hub, JOIN), member(&hub, "subscribe jobs"));
+    disk.sql("CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected failure'); END");
+    let mut publisher = hub.operator();
+    for _ in 0..2 {
+        assert_eq!(publisher.ask_object(keyed("resize")).code(), "storage");
+    }
+    assert_eq!(hub.http("POST /jobs", &[], "by http").status, 507);
+    assert_eq!([0; 2].map(|_| subscriber.event().get("data").clone()), ["resize", "by http"]);
+
+    disk.sql("DROP TRIGGER outage");
+    publisher.ask_object(keyed("resize")).ok();
+    assert_eq!(answer(&mut worker, "ack").get("data"), "resize");
+    assert_eq!(jobs(&mut publisher), 0);
+    subscriber.nothing_more();
+}
+
+#[test]
+fn text_replies_stay_in_order_while_jobs_are_committed() {
+    let hub = Hub::start();
+    let _worker = member(&hub, JOIN);
+    let mut publisher = hub.client(Encoding::Text);
+    let lines =
+        ["publish jobs 1", "publish chat 2", "publish jobs 3", "nonsense", "publish jobs 4", "reverse ab"];
+    publisher.say(&lines.join("\n"));
+    let replies = lines.map(|line| publisher.reply(line).lines().concat());
+    for (reply, expected) in replies.iter().zip(["jobs", "chat", "jobs", "bad-command", "jobs", "ba"]) {
+        assert!(reply.contains(expected), "{replies:?}");
+    }
+}
+
+fn history_precedes_new_jobs_of_a_group_with_since(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut publisher = hub.operator();
+    for line in ["create jobs.a keep=1h", "publish jobs.a one", "publish jobs.b two", "publish other x"] {
+        publisher.ask(line).ok();
+    }
+    let mut worker = member(&hub, "subscribe jobs.* group=late ack=on since=1h");
+    publisher.ask("publish jobs.b three").ok();
+    assert_eq!([0; 3].map(|_| answer(&mut worker, "ack").get("data").clone()), ["one", "two", "three"]);
+    assert_eq!(jobs(&mut publisher), 0);
+}
+
+fn a_group_of_the_same_name_cannot_evict_dead_letters(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "$dead.>=30d/100KiB"]).start();
+    let mut admin = login(&hub, "ann", "role=admin");
+    let fail = |client: &mut Client, channel: &str, data: &str| {
+        client.ask(&format!("publish {channel} {data}")).ok();
+        answer(client, "nack");
+    };
+    let [mut bob, mut eve] = ["bob", "eve"].map(|name| {
+        let mut client = login(&hub, name, &format!("can=read-write={name}"));
+        client.ask(&format!("subscribe {name} group=workers ack=on attempts=1")).ok();
+        client
+    });
+    admin.ask("subscribe $dead.workers").ok();
+
+    for _ in 0..12 {
+        fail(&mut eve, "eve", &"x".repeat(10_000));
+    }
+    fail(&mut bob, "bob", "real");
+    let senders = [0; 3].map(|_| admin.event().get("from").clone());
+    assert_eq!(senders, ["eve", "eve", "bob"], "a quarter of the channel is eve's");
+    hub.logged("quota of dead letters");
+}
+
+#[test]
+fn only_its_owner_or_an_admin_deletes_a_group() {
+    let hub = Hub::start();
+    let mut admin = login(&hub, "ann", "role=admin");
+    let [mut bob, mut colleague] = ["bob", "colleague"].map(|name| login(&hub, name, "can=read-write=jobs"));
+    let mut eve = login(&hub, "eve", "can=read=jobs");
+    bob.ask(JOIN).ok();
+    eve.ask("subscribe jobs group=copy ack=on").ok();
+
+    assert_eq!(eve.ask("group retry workers jobs").code(), "not-allowed");
+    colleague.ask("group retry workers jobs").ok();
+    for client in [&mut eve, &mut colleague] {
+        assert_eq!(client.ask("group delete workers jobs").code(), "not-allowed");
+    }
+    bob.ask("group delete workers jobs").ok();
+    admin.ask("group delete copy jobs").ok();
+    assert_eq!(groups(&mut admin), json!([]));
+}
+
+#[test]
+fn accounts_cannot_use_up_the_groups_of_admins() {
+    let hub = Hub::start();
+    let mut admin = login(&hub, "ann", "role=admin");
+    let channels: Vec<_> = (0..100).map(|n| format!("status.{n}")).collect();
+    let subscribe = |name: &str| format!("subscribe {} group={name} ack=on", channels.join(" "));
+    for n in 0..9 {
+        login(&hub, &format!("eve{n}"), "can=read=status.>").ask(&subscribe(&format!("g{n}"))).ok();
+    }
+    assert_eq!(login(&hub, "last", "can=read=status.>").ask(&subscribe("last")).code(), "too-many");
+    admin.ask(JOIN).ok();
+}
+
+fn staged_queues_of_several_servers_are_merged(disk: &Disk) {
+    let hub = disk.hub().start();
+    for line in ["create jobs keep=1h", "publish jobs done", "publish jobs unsaved"] {
+        hub.operator().ask(line).ok();
+    }
+    hub.kill();
+    // One server had seen the first message. The other one has a job, and is not responsible for this history.
+    let message = json!({"channel": "jobs", "from": "bob", "seq": 1, "origin": "beta-1d1369",
+        "at": "2020-01-01T00:00:00.000Z", "id": "Veolm9q00Gew", "data": "saved"});
+    for values in
+        ["server, 'workers', 'jobs', 0, 0, place", "(server + 1) % 65536, 'workers', 'jobs', 0, 0, 0"]
+    {
+        disk.sql(&format!(
+            "INSERT INTO legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
+            SELECT {values} FROM message WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
+        ));
+    }
+    disk.sql(&format!(
+        "INSERT INTO legacy_job SELECT id, 1, 2, '{message}' FROM legacy_queue WHERE seen = 0"
+    ));
+    disk.sql(r#"INSERT INTO access VALUES ('group/workers/jobs', 1, '{"GroupOwner":"Operator"}')"#);
+
+    let hub = disk.hub().start();
+    wait::until("the backfills", || (disk.sql("SELECT count(*) FROM group_backfill") == ["0"]).then_some(()));
+    assert_eq!(disk.sql("SELECT owner FROM consumer_group"), [r#""Operator""#]);
+    let mut worker = member(&hub, JOIN);
+    for (data, attempt) in [("saved", 3), ("unsaved", 1)] {
+        let job = answer(&mut worker, "ack");
+        assert_eq!((job.get("data"), job.get("attempt")), (&json!(data), &json!(attempt)));
+    }
+    assert_eq!(jobs(&mut worker), 0);
+}
