@@ -122,7 +122,10 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
             .context("cannot wait for the end of standard input")?;
     }
     let protocols = Protocols::new(&server, &config.web, &data_dir);
-    protocols.start(&writer, |name| serving.ports.get(name).map(|bound| reached(&config, *bound)));
+    protocols
+        .start(&writer, |name| serving.ports.get(name).map(|bound| reached(&config, *bound)))
+        .await
+        .context("cannot load the MQTT state")?;
     let (shell, expected) = join_cluster(&server, &writer, &config, peer_port, &run_dir, now).await?;
 
     let mut failure = None;
@@ -180,6 +183,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     if let Some(groups) = groups {
         rt::before(deadline.max(Instant::now() + LEAVING), groups.stop()).await;
     }
+    protocols.flush().await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
     if let Ok(engine) = server.engine() {

@@ -236,6 +236,8 @@ verbs! {
     Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "keep an account or an address out"
         [req("whom", Word), opt("for", Flag), opt("reason", Rest)] Admin;
     Unban "unban" [] "NAME|ADDRESS" "take a ban back" [req("whom", Word)] Admin;
+    Retained "retained" ["list retained"] "[PATTERN]" "list the retained messages of MQTT" [opt("match", Word)] Admin;
+    Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel" [req("channel", Word)] Admin;
     Import "import" [] "" "add messages of an earlier time, as history has them" [req("messages", JsonOnly)] Admin JsonOnly;
     Drain "drain" [] "[DEADLINE_MS]" "send all clients away, then stop the server"
         [opt("deadline_ms", Word)] Admin;

@@ -124,7 +124,10 @@ pub const MAX_SCHEDULE_KEY: usize = 64;
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// Bytes of the schedules of one account or anonymous address; over it: `too-many`. A guess: an eighth of all.
 pub const MAX_SCHEDULED_PER_TENANT: usize = 8 << 20;
-/// Bytes of retained messages and stored sessions together, or an eighth of the memory limit if that is less; over it:
+/// Bytes of each kind of stored MQTT state, or an eighth of the memory limit if that is less; over it: `too-many`. A guess:
+/// every server caches the retained messages and the subscriptions.
+pub const MAX_MQTT_BYTES: usize = 256 << 20;
+/// Bytes of stored sessions, or an eighth of the memory limit if that is less; over it:
 /// `too-many`. A guess: every server has all of them in memory.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;
 /// Deletions of each kind of those that servers remember, so that one that was away does not bring them back. A guess; the oldest are

@@ -34,6 +34,7 @@ pub enum Reply {
     Request(RequestReply),
     Services(ServicesReply),
     Groups(GroupsReply),
+    Retained(RetainedReply),
     Access(Box<AccessReply>),
     Decision(DecisionReply),
     Token(TokenReply),
@@ -386,6 +387,30 @@ pub struct SchedulesReply {
     /// Servers that did not answer in time. Their rows are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
+}
+
+/// A retained message of MQTT, as `retained` shows it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RetainedInfo {
+    /// Its channel.
+    pub channel: String,
+    /// The length of its payload.
+    pub bytes: u64,
+    /// When it was published (RFC 3339).
+    pub at: String,
+    /// When it expires (RFC 3339).
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub expires_at: Option<String>,
+}
+
+/// The answer to `retained`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+pub struct RetainedReply {
+    /// Sorted by channel.
+    pub retained: Vec<RetainedInfo>,
+    /// Whether a limit cut the list.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
 }
 
 /// The answer to `request`. The hub forwards the service's reply without this type.

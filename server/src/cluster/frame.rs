@@ -146,6 +146,8 @@ pub enum Control {
     Changed(Vec<Hint>),
     /// The sender has loaded this version of the ACLs, and re-authorized its clients.
     AclEnforced(i64),
+    /// A message between the adapters of a client protocol: its topic, and its body as JSON.
+    Protocol(String, String),
     /// The sender is about to stop. It closes the link when everything sent has been read.
     Leaving,
 }

@@ -22,6 +22,8 @@ pub enum Hint {
     Groups,
     /// Failed jobs wait to be published as dead letters.
     DeadLetters,
+    /// MQTT retained messages.
+    Retained,
 }
 
 /// Distributes hints to the subscribers on this server and on linked ones.

@@ -23,7 +23,9 @@ use hubbub_shared::limits::MAX_LINK_QUEUE;
 use hubbub_shared::names::{channel_str, client_str, Pattern};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashSet;
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -57,7 +59,11 @@ pub struct Peers {
     pub acl_enforced: Event,
     /// The hints of this server and of linked ones.
     pub hints: Arc<Hints>,
+    protocol_handlers: RwLock<HashMap<&'static str, ProtocolHandler>>,
 }
+
+/// Receives a [`Control::Protocol`]: the origin of its sender, and its body.
+type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut Batch) + Send + Sync>;
 
 /// This server's tables as the others know them. Kept from the first link until the last one ends.
 #[derive(Default)]
@@ -82,6 +88,7 @@ impl Peers {
             changed: Event::new(),
             acl_enforced: Event::new(),
             hints: Arc::default(),
+            protocol_handlers: RwLock::default(),
         }
     }
 
@@ -104,6 +111,44 @@ impl Peers {
     /// The peer for a server, if it is linked.
     pub fn of(&self, server: Uuid) -> Option<Arc<Peer>> {
         self.list.read().iter().find(|peer| peer.member.id == server).cloned()
+    }
+
+    /// Returns the origins of all linked servers.
+    pub fn origins(&self) -> Vec<Arc<str>> {
+        self.list.read().iter().map(|peer| peer.origin.clone()).collect()
+    }
+
+    /// Returns whether the server with this origin is linked.
+    pub fn is_linked(&self, origin: &str) -> bool {
+        self.any() && self.list.read().iter().any(|peer| *peer.origin == *origin)
+    }
+
+    /// Registers the handler of a topic's messages. It gets the sender's origin, and must not block.
+    pub fn on_protocol_message<T: DeserializeOwned>(
+        &self,
+        topic: &'static str,
+        handle: impl Fn(&Arc<str>, T, &mut Batch) + Send + Sync + 'static,
+    ) {
+        let handler: ProtocolHandler = Box::new(move |from, body, batch| {
+            if let Ok(message) = serde_json::from_str(body) {
+                handle(from, message, batch);
+            }
+        });
+        self.protocol_handlers.write().insert(topic, handler);
+    }
+
+    /// Sends a message to a topic's handler on the server with the origin `to`. Returns whether that is linked.
+    pub fn send_protocol_message(
+        &self,
+        to: &str,
+        topic: &str,
+        message: &impl Serialize,
+        batch: &mut Batch,
+    ) -> bool {
+        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else { return false };
+        let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
+        send(&peer, &Control::Protocol(topic.to_owned(), body), batch);
+        true
     }
 
     /// The directory of clients on other servers.
@@ -361,6 +406,12 @@ impl Peers {
             Frame::Control(Control::AclEnforced(version)) => {
                 peer.acl_version.store(version, Ordering::Release);
                 self.acl_enforced.notify(usize::MAX);
+            }
+            Frame::Control(Control::Protocol(topic, body)) => {
+                batch.worked(ROW + body.len());
+                if let Some(handle) = self.protocol_handlers.read().get(&*topic) {
+                    handle(&peer.origin, &body, batch);
+                }
             }
             Frame::Control(Control::SnapshotBegin) => {
                 peer.copies.lock().snapshot = Some(HashSet::new());

@@ -9,13 +9,14 @@ mod inbox;
 pub mod schedules;
 mod timers;
 
+pub use crate::cluster::hints::Hint;
 pub use acl::AclSync;
 pub use consumer::Consumer;
 pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;
 pub use timers::{Timer, TimerConsumer, Timers};
 
-use crate::cluster::hints::{Hint, Hints};
+use crate::cluster::hints::Hints;
 use crate::net::writer::Writer;
 use crate::store::Store;
 use hubbub_hub::{Batch, Now};

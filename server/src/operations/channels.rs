@@ -111,7 +111,16 @@ pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
     let at_ms = batch.now.unix_ms.max(known);
     server.hub.channels.delete(name, at_ms);
     server.cluster.peers.topic_set(name, Topic { at_ms, is_deleted: true, ..Topic::default() }, batch);
-    done(format!("deleted {name}"))
+
+    let said = format!("deleted {name}");
+    let Some(store) = &server.store else { return done(said) };
+    // Every transaction begins with the pending deletions, which cascade to the retained message.
+    let committed = store.transact(|_| Ok(()));
+    super::later(Call { server, caller, command, batch }.asker(), committed, |asker, committed| {
+        committed?;
+        asker.server.cluster.peers.hints.announce(crate::engine::Hint::Retained);
+        done(said)
+    })
 }
 
 impl super::Server {

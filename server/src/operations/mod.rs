@@ -17,6 +17,7 @@ mod idempotency;
 mod incoming;
 mod logins;
 mod membership;
+mod mqtt;
 mod offline;
 mod ongoing;
 mod ownership;
@@ -96,6 +97,8 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Group => groups::group,
         Op::Who => channels::who,
         Op::History => channels::history,
+        Op::Retained => mqtt::retained,
+        Op::Unretain => mqtt::unretain,
         Op::Import => transfer::import,
         Op::Schedule => schedules::schedule,
         Op::Schedules => schedules::schedules,

@@ -15,6 +15,7 @@ use crate::operations::Server;
 use crate::rt;
 use http::{Http, Site};
 use hubbub_hub::{format, Batch, Format, Now};
+use hubbub_shared::refusal::Refusal;
 use legacy::{blob, fleet, persistent, points};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -52,13 +53,25 @@ impl Protocols {
         }
     }
 
-    /// Starts their tasks. `addr_of` says where clients reach the port of a protocol.
-    pub fn start(&self, writer: &Arc<Writer>, addr_of: impl Fn(&str) -> Option<SocketAddr>) {
+    /// Loads their state and starts their tasks. `addr_of` says where clients reach the port of a protocol.
+    ///
+    /// # Errors
+    /// `storage` if the database cannot be read.
+    pub async fn start(
+        &self,
+        writer: &Arc<Writer>,
+        addr_of: impl Fn(&str) -> Option<SocketAddr>,
+    ) -> Result<(), Refusal> {
         if let Some(attachments) = self.attachments.clone() {
             rt::spawn(async move { attachments.clean_up().await });
         }
-        self.mqtt.start(writer);
         self.nats.start(addr_of("nats"), writer);
+        self.mqtt.start(writer).await
+    }
+
+    /// Saves what they write behind. Call it when all clients are closed.
+    pub async fn flush(&self) {
+        self.mqtt.flush().await;
     }
 
     /// The server is about to send its clients away.

@@ -40,6 +40,26 @@ impl<'a> Draft<'a> {
         Draft { payload, headers: headers.finish().map(Cow::Owned), reply }
     }
 
+    /// Restores a message from its [`Draft::stored_payload`] and its other fields.
+    pub fn from_stored(payload: Vec<u8>, headers: Option<String>, reply: Option<String>) -> Self {
+        let mut is_base64 = false;
+        if let Some(headers) = headers.as_deref().filter(|headers| headers.contains(BASE64.1)) {
+            each_header(headers, |name, value| is_base64 |= (name, value) == BASE64);
+        }
+        let payload = if is_base64 {
+            BASE64_STANDARD.encode(payload)
+        } else {
+            String::from_utf8(payload).unwrap_or_else(|text| String::from_utf8_lossy(text.as_bytes()).into())
+        };
+        Draft { payload: payload.into(), headers: headers.map(Cow::Owned), reply: reply.map(Cow::Owned) }
+    }
+
+    /// Returns the bytes that were published, without Base64.
+    pub fn stored_payload(&self) -> Cow<'_, [u8]> {
+        let headers = self.headers.as_deref().filter(|headers| headers.contains(BASE64.1));
+        unpack(Payload::Text(&self.payload), headers, |_, _| {})
+    }
+
     /// As the hub publishes it.
     #[inline]
     pub fn item(&self) -> Item<'_> {

@@ -6,6 +6,7 @@ mod access;
 mod attachments;
 mod files;
 mod groups;
+mod mqtt;
 mod schedules;
 
 pub use attachments::import_files;
@@ -20,6 +21,7 @@ const IMPORTERS: &[Importer] = &[
     access::import,
     schedules::import,
     groups::import,
+    mqtt::import_retained,
     // Append here.
 ];
 

@@ -11,6 +11,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/004_schedules.sql"),
     include_str!("../migrations/005_attachments.sql"),
     include_str!("../migrations/006_groups.sql"),
+    include_str!("../migrations/007_mqtt.sql"),
     // Append here.
 ];
 
@@ -35,5 +36,8 @@ pub(crate) const TABLES: &[&str] = &[
     "consumer_group",
     "group_backfill",
     "dead_letter_usage",
+    "mqtt_feed",
+    "mqtt_deletion",
+    "mqtt_retained",
     // Append here.
 ];

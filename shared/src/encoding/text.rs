@@ -358,6 +358,13 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             more(count(list.schedules.len(), "schedule"), list.truncated, &list.missing)
         }
+        Reply::Retained(list) => {
+            for r in &list.retained {
+                let expiry = r.expires_at.as_ref().map_or(String::new(), |at| format!(", expires {at}"));
+                rows.row(&format!("{} [{}] {}{expiry}", r.at, r.channel, count(r.bytes as usize, "byte")));
+            }
+            more(count(list.retained.len(), "retained message"), list.truncated, &[])
+        }
         Reply::Request(_) => String::new(), // written above
         Reply::Services(list) => {
             for s in &list.services {

@@ -42,6 +42,7 @@ const SUBCOMMANDS: &[&str] = &[
     "completions",
     "man",
     "legacy",
+    "mqtt",
     "groups",
     "login",
     "logout",

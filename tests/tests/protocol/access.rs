@@ -48,6 +48,8 @@ fn may(verb: &str) -> (&'static str, &'static str) {
         "kick" => ("absent", "admin"),
         "ban" => ("10.1.2.3", "admin"),
         "unban" => ("10.1.2.4", "admin"),
+        "retained" => ("", "admin"),
+        "unretain" => ("team.x", "admin"),
         "import" => ("[]", "admin"),
         "drain" | "shutdown" => ("wrong", "admin"),
         _ => panic!("say here who may use {verb}"),

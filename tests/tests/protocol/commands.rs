@@ -81,6 +81,9 @@ fn every_verb_and_alias_is_understood(encoding: Encoding) {
                     admin.ask("account delete root").ok();
                 }
                 "password" => assert_eq!(bob.ask("password something else").code(), "not-allowed"),
+                "retained" | "unretain" => {
+                    hub.operator().ask(&format!("{word} ops")).ok();
+                }
                 "import" => assert_eq!(bob.ask(word).code(), "bad-argument"),
                 "drain" | "shutdown" => assert_eq!(bob.ask(word).code(), "not-allowed"),
                 "ack" | "nack" | "working" => {

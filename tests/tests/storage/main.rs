@@ -11,6 +11,7 @@ mod exports;
 mod groups;
 mod history;
 mod kept;
+mod mqtt;
 mod restart;
 mod schedules;
 mod timers;

@@ -4,8 +4,8 @@ use crate::connect::Globals;
 use crate::exit::{self, Exit, Failure};
 use crate::legacy::Legacy;
 use crate::{
-    accounts, bench, docs, drain, facts, legacy, lists, login, message, ping, publish, rights, schedules,
-    serve, subscribe, terminal, transfer, words,
+    accounts, bench, docs, drain, facts, legacy, lists, login, message, mqtt, ping, publish, rights,
+    schedules, serve, subscribe, terminal, transfer, words,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -146,6 +146,15 @@ Examples:
     Welcome(facts::WelcomeArgs),
     /// Read messages back that history --export has written
     Import(transfer::ImportArgs),
+    /// List or delete what is stored for MQTT clients
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub mqtt retained 'home.>'
+  hubbub mqtt unretain home.kitchen.temp"
+    )]
+    Mqtt(mqtt::MqttCommand),
     /// Send all clients away, then stop the server
     #[command(alias = "shutdown")]
     Drain(drain::DrainArgs),
@@ -296,6 +305,7 @@ async fn run_with(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Ping(rounds) => ping::run(globals, &rounds).await,
         Command::Bench(args) => bench::run(globals, args).await,
         Command::Import(args) => transfer::import(globals, args).await,
+        Command::Mqtt(command) => mqtt::run(globals, command).await,
         Command::Drain(args) => drain::run(globals, args).await,
         Command::Completions(args) => docs::completions(Cli::command(), args),
         Command::Man(args) => docs::man(Cli::command(), args),

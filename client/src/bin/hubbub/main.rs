@@ -20,6 +20,7 @@ mod lists;
 mod login;
 mod logins;
 mod message;
+mod mqtt;
 mod output;
 mod ping;
 mod publish;

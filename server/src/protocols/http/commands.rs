@@ -27,7 +27,7 @@ const OF_A_CONNECTION: [Op; 14] = [
 ];
 
 /// These change nothing, so that a request without a body may ask for them.
-const QUESTIONS: [Op; 17] = [
+const QUESTIONS: &[Op] = &[
     Op::Help,
     Op::Ip,
     Op::Whois,
@@ -43,6 +43,7 @@ const QUESTIONS: [Op; 17] = [
     Op::Ping,
     Op::Stats,
     Op::Access,
+    Op::Retained,
     Op::Topic,
     Op::Welcome,
 ];

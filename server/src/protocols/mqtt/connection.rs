@@ -7,7 +7,7 @@ use super::filter::{Filter, KEEPS_RETAIN, NO_LOCAL};
 use super::packet::reason::*;
 use super::packet::*;
 use super::read::{self, Connect, Packet};
-use super::retained::Scan;
+use super::scan::Scan;
 use super::session::Session;
 use super::sessions::Mqtt;
 use super::write::Wire;
@@ -57,8 +57,8 @@ pub struct Connection {
 }
 
 enum Answer {
-    /// To a message that the hub has not answered yet: which packet, and its id.
-    Open(u8, u16),
+    /// To a message that the hub has not answered yet: which packet, its id, and the reason code of a success.
+    Open(u8, u16, u8),
     /// The same with a reason code.
     Ack(u8, u16, u8),
     /// To `SUBSCRIBE` or `UNSUBSCRIBE`, with a reason code for each filter.
@@ -101,7 +101,11 @@ impl Connection {
         connect: &Connect<'_>,
         now: Instant,
     ) -> Connection {
-        let scans = session.state.lock().record.filters.iter().cloned().filter_map(Scan::new).collect();
+        let scans: VecDeque<_> =
+            session.state.lock().record.filters.iter().cloned().filter_map(Scan::new).collect();
+        if !scans.is_empty() {
+            session.is_scanning.store(true, Ordering::Relaxed);
+        }
         Connection {
             mqtt: mqtt.clone(),
             client: client.clone(),
@@ -189,6 +193,9 @@ impl Connection {
                 };
                 let codes = filters.into_iter().map(subscribe).collect();
                 server.await_servers(&self.caller, batch);
+                if !self.scans.is_empty() {
+                    self.mqtt.retained.catch_up(&self.client);
+                }
                 Answer::Filters(SUBACK, packet, codes)
             }
             Packet::Unsubscribe(packet, filters) => {
@@ -265,14 +272,14 @@ impl Connection {
         let (wire, has_failed) = (self.wire, self.client.was_refused.swap(false, Ordering::AcqRel));
         let (mut packets, mut is_cut) = (Vec::new(), false);
         for answer in std::mem::take(&mut self.answers) {
-            if let (Answer::Open(kind, packet), true) = (&answer, has_failed) {
+            if let (Answer::Open(kind, packet, _), true) = (&answer, has_failed) {
                 (*kind == PUBREC).then(|| self.release(*packet));
                 is_cut = !wire.is_v5;
             }
             match answer {
                 _ if is_cut => {}
-                Answer::Open(kind, packet) => {
-                    wire.push_ack(kind, packet, if has_failed { UNSPECIFIED } else { SUCCESS }, &mut packets)
+                Answer::Open(kind, packet, code) => {
+                    wire.push_ack(kind, packet, if has_failed { UNSPECIFIED } else { code }, &mut packets)
                 }
                 Answer::Ack(kind, packet, code) => wire.push_ack(kind, packet, code, &mut packets),
                 Answer::Filters(kind, packet, codes) => {
@@ -284,7 +291,7 @@ impl Connection {
         if !packets.is_empty() {
             batch.write(&self.client, 0, |out| wire.push(out, |out| out.extend(packets)));
         }
-        ensure(!is_cut, UNSPECIFIED, "the database has refused a message of a kept channel")?;
+        ensure(!is_cut, UNSPECIFIED, "the database could not store a message")?;
         self.scan(batch);
         Ok(())
     }
@@ -292,18 +299,12 @@ impl Connection {
     /// Sends some retained messages. It stops before the batch is long: the client would not be read then.
     fn scan(&mut self, batch: &mut Batch) {
         while self.may_scan() && batch.work() < MAX_WORK / 2 {
-            if !self.scans[0].step(&self.session, batch)
+            if !self.scans[0].step(&self.mqtt.retained, &self.session, batch)
                 && self.scans.pop_front().is_some()
                 && self.scans.is_empty()
             {
                 self.scans = VecDeque::new();
-                self.session
-                    .state
-                    .lock()
-                    .record
-                    .filters
-                    .iter_mut()
-                    .for_each(|filter| filter.lacks_retained = false);
+                self.session.end_scans();
                 self.session.save(batch);
             }
         }

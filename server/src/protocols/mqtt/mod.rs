@@ -3,15 +3,19 @@
 //! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`], which may
 //! outlive the connection; [`sessions`] has all of those. Messages with QoS 0 are encoded once for all subscribers.
 
+mod barrier;
 mod connect;
 mod connection;
 mod filter;
+mod hold;
 mod message;
 mod packet;
 mod queue;
+mod quota;
 mod read;
 mod record;
 mod retained;
+mod scan;
 mod session;
 mod sessions;
 mod write;

@@ -1,4 +1,4 @@
-//! What is stored of MQTT among the hub's values, and under which keys: sessions, their queues, and retained messages.
+//! What is stored of MQTT among the hub's values, and under which keys: sessions and their queues.
 
 use super::filter::Filter;
 use crate::translate::Draft;
@@ -6,7 +6,6 @@ use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{memory, AccountId, Credential, Hub, Principal, Values};
 use hubbub_shared::limits::{MAX_SESSION_EXPIRY_S, MAX_SESSION_MESSAGES};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::refusal::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -18,13 +17,10 @@ pub const ALL: &str = "mqtt/";
 pub const SESSIONS: &str = "mqtt/session/";
 /// A session's key and the id of an entry follow.
 pub const QUEUES: &str = "mqtt/queue/";
-/// A channel follows.
-pub const RETAINED: &str = "mqtt/retained/";
 
 /// How many percent of the room for values each may fill. Forgotten sessions must not keep out what is in use.
 const ROOM_OF_LONG_QUEUES: usize = 50;
 const ROOM_OF_QUEUES: usize = 75;
-const ROOM_OF_RETAINED: usize = 90;
 /// A queue is long from so many bytes on. A guess.
 const LONG_QUEUE: usize = 64 << 10;
 
@@ -162,23 +158,4 @@ pub fn may_queue(hub: &Hub, owner: Tenant, (count, bytes): (usize, usize), lengt
     count < MAX_SESSION_MESSAGES
         && bytes < hub.limits.max_queue
         && check_room(&hub.values, owner, "", 1 + length, percent).is_ok()
-}
-
-/// Publishes a message with a closure, and retains it if that works. An empty one deletes the retained message.
-pub fn retain<T>(
-    values: &Values,
-    owner: Tenant,
-    channel: &str,
-    draft: &Draft<'_>,
-    now_ms: i64,
-    publish: impl FnOnce() -> Result<T, Refusal>,
-) -> Result<T, Refusal> {
-    // Every reader may publish to inboxes, which must not let it store anything.
-    if is_hubs_own(channel) {
-        return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
-    }
-    let (key, text) =
-        (format!("{RETAINED}{channel}"), (!draft.payload.is_empty()).then(|| to_text(draft, owner)));
-    text.iter().try_for_each(|text| check_room(values, owner, &key, text.len(), ROOM_OF_RETAINED))?;
-    publish().inspect(|_| values.set(&key, text.as_deref(), now_ms))
 }

@@ -1,52 +1,385 @@
-//! Sends a new subscription the retained messages that it covers. There may be many, so it goes on as the client takes them.
-//! Each is read when it is sent, so it is never older than a live one that came before.
+//! Retained messages: a cache of the table `mqtt_retained`, with a write-behind buffer.
+//!
+//! Updates take effect in the cache at once. One task saves them, coalesced by channel, and reads what other servers have
+//! changed. Without a store, the cache is all there is.
 
-use super::filter::{Filter, Parsed};
-use super::message::{Delivery, Terms};
-use super::queue::Entry;
-use super::record::RETAINED;
-use super::session::{Session, STORED};
+use super::barrier::Barrier;
+use super::hold::Hold;
+use super::message::Terms;
+use super::quota::{self, Usage};
+use crate::engine::{Hint, POLL_INTERVAL};
+use crate::net::writer::Writer;
+use crate::operations::{PendingCommand, Server};
+use crate::rt;
 use crate::translate::Draft;
-use hubbub_hub::Batch;
-use std::sync::Arc;
+use event_listener::Event;
+use futures::channel::oneshot;
+use futures::future::{select, Either};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Client, Now};
+use hubbub_shared::names::is_hubs_own;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::retained::{self, Retained, Update};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::future::Future;
+use std::ops::Bound;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-/// The retained messages that a subscription has not had yet.
-pub struct Scan {
-    /// The subscription.
-    pub filter: Filter,
-    parsed: Parsed,
-    /// All their keys begin like this.
-    prefix: String,
-    after: Arc<str>,
+/// How long an update with QoS 0 is buffered. The same as for the history of a non-durable channel.
+const WRITE_BEHIND: Duration = Duration::from_millis(200);
+/// How long a new subscription waits for the database before it is served from the cache. A guess.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The buffered updates above which the deletion of a message that is not cached is dropped. A guess at 10 MB.
+const MAX_BLIND_DELETIONS: usize = 50_000;
+/// The share of [`quota::capacity`] for retained messages.
+const CAPACITY_PERCENT: usize = 90;
+/// The memory of a cached message beside its channel and content, in bytes. A guess.
+const OVERHEAD: usize = 128;
+/// The rows that are applied to the cache in one turn. A guess at half a millisecond.
+const ROWS_PER_TURN: usize = 500;
+
+/// A retained message.
+pub struct Message {
+    /// Its content.
+    pub draft: Draft<'static>,
+    /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
+    pub expires_ms: i64,
+    owner: Tenant,
 }
 
-impl Scan {
-    /// `None` if it lacks none.
-    pub fn new(filter: Filter) -> Option<Scan> {
-        let parsed = filter.lacks_retained.then(|| filter.parse())?.ok()?;
-        let literal = parsed.pattern.as_str().split(['*', '>']).next()?.trim_end_matches('.');
-        Some(Scan { prefix: format!("{RETAINED}{literal}"), filter, parsed, after: Arc::default() })
+impl Message {
+    fn new(draft: Draft<'static>, owner: Tenant) -> Arc<Message> {
+        Arc::new(Message { expires_ms: Terms::of(draft.headers.as_deref()).expires_ms, draft, owner })
     }
 
-    /// Looks at the next message, and sends it if it is wanted. Returns whether there may be more.
-    pub fn step(&mut self, session: &Session, batch: &mut Batch) -> bool {
-        let hub = &session.server.hub;
-        let Some((key, value)) = hub.values.next(&self.prefix, &self.after) else { return false };
-        batch.worked(STORED / 4);
-        let channel = &key[RETAINED.len()..];
-        let text = value.text.filter(|_| self.parsed.matches(channel) && session.may_read(channel));
-        if let Some(draft) = text.and_then(|text| serde_json::from_str::<Draft<'_>>(&text).ok()) {
-            batch.worked(STORED + draft.bytes());
-            let terms = Terms::of(draft.headers.as_deref());
-            if terms.expires_ms <= batch.now.unix_ms {
-                hub.values.set(&key, None, value.at_ms);
-            } else {
-                let id = (hub.channels.history.next_id(batch.now.unix_ms, 1), self.filter.number);
-                let entry = Entry::new(id, Delivery { retain: true, ..self.filter.delivery(&terms) });
-                session.deliver(&mut session.state.lock(), entry, channel, &draft.item(), batch);
+    fn from_row(row: Retained) -> Arc<Message> {
+        let draft = Draft::from_stored(row.payload, row.headers, row.reply);
+        Message::new(draft, Tenant::parse(&row.owner).unwrap_or_default())
+    }
+
+    fn to_row(&self) -> Retained {
+        Retained {
+            owner: self.owner.to_string(),
+            expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
+            headers: self.draft.headers.as_deref().map(str::to_owned),
+            reply: self.draft.reply.as_deref().map(str::to_owned),
+            payload: self.draft.stored_payload().into_owned(),
+        }
+    }
+}
+
+fn size(channel: &str, draft: &Draft<'_>) -> usize {
+    OVERHEAD + channel.len() + draft.bytes()
+}
+
+/// The retained messages of the hub, as this server knows them.
+pub struct RetainedStore {
+    server: Arc<Server>,
+    state: Mutex<State>,
+    wake: Event,
+    /// Makes the other servers save their buffers. Set once the task runs.
+    barrier: OnceLock<Arc<Barrier>>,
+}
+
+#[derive(Default)]
+struct State {
+    messages: BTreeMap<Arc<str>, Arc<Message>>,
+    expiries: BTreeSet<(i64, Arc<str>)>,
+    usage: Usage,
+    /// The channels whose cached state is not in the database, and when they were updated.
+    unsaved: HashMap<Arc<str>, Instant>,
+    save_at: Option<Instant>,
+    is_saving: bool,
+    /// The publishers that wait for the next commit.
+    holds: Vec<Hold>,
+    /// Dropped when the task has saved the buffer and refreshed the cache.
+    waiters: Vec<oneshot::Sender<()>>,
+    cannot_write: bool,
+    cannot_read: bool,
+}
+
+impl State {
+    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<Message>>) {
+        if let Some(old) = self.messages.remove(channel) {
+            self.usage.remove(old.owner, size(channel, &old.draft));
+            self.expiries.remove(&(old.expires_ms, channel.clone()));
+        }
+        if let Some(new) = message {
+            self.usage.add(new.owner, size(channel, &new.draft));
+            if new.expires_ms < i64::MAX {
+                self.expiries.insert((new.expires_ms, channel.clone()));
+            }
+            self.messages.insert(channel.clone(), new);
+        }
+    }
+
+    /// Applies a row of the database, unless a newer update is buffered.
+    fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<Message>>) {
+        if !self.unsaved.contains_key(channel) {
+            self.put(channel, message);
+        }
+    }
+
+    fn save_within(&mut self, delay: Duration, now: Instant) -> bool {
+        let is_earlier = self.save_at.is_none_or(|at| at > now + delay);
+        if is_earlier {
+            self.save_at = Some(now + delay);
+        }
+        is_earlier
+    }
+
+    fn add_waiter(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiters.push(sender);
+        receiver
+    }
+}
+
+impl RetainedStore {
+    /// Creates an empty cache.
+    pub fn new(server: &Arc<Server>) -> Arc<RetainedStore> {
+        Arc::new(RetainedStore {
+            server: server.clone(),
+            state: Mutex::default(),
+            wake: Event::new(),
+            barrier: OnceLock::new(),
+        })
+    }
+
+    /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
+    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), Refusal> {
+        if self.server.store.is_none() {
+            return Ok(());
+        }
+        let mut task = Task { cache: self.clone(), version: 0, saved_ms: 0, has_expired: false };
+        task.refresh().await?;
+
+        let this = self.clone();
+        let _ = self.barrier.set(Barrier::start("mqtt-retained", &self.server, writer, move || this.flush()));
+        rt::spawn(task.run());
+        Ok(())
+    }
+
+    /// Returns the first message whose channel starts with `prefix` and sorts after `after`.
+    pub fn next(&self, prefix: &str, after: &str) -> Option<(Arc<str>, Arc<Message>)> {
+        let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+        let state = self.state.lock();
+        let (channel, message) = state.messages.range::<str, _>((from, Bound::Unbounded)).next()?;
+        channel.starts_with(prefix).then(|| (channel.clone(), message.clone()))
+    }
+
+    /// Checks that `owner` may retain a message.
+    ///
+    /// # Errors
+    /// `not-allowed` for an inbox, and `too-many` over quota.
+    pub fn check(&self, owner: Tenant, channel: &str, draft: &Draft<'_>) -> Result<(), Refusal> {
+        // Every reader may publish to inboxes, which must not let it store anything.
+        if is_hubs_own(channel) {
+            return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
+        }
+        let state = self.state.lock();
+        let replaced = state.messages.get(channel).filter(|old| old.owner == owner);
+        let growth = size(channel, draft).saturating_sub(replaced.map_or(0, |old| size(channel, &old.draft)));
+        if growth == 0 || draft.payload.is_empty() {
+            return Ok(());
+        }
+        let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
+        state.usage.check(owner, growth, capacity, "retained messages")
+    }
+
+    /// Retains a message that passed [`RetainedStore::check`]. An empty one deletes the retained message.
+    ///
+    /// The acknowledgements of `publisher` wait until the update is on disk. Without one, it is written behind.
+    pub fn set(&self, owner: Tenant, channel: &str, draft: Draft<'_>, publisher: Option<&Arc<Client>>) {
+        let message = (!draft.payload.is_empty()).then(|| Message::new(draft.into_owned(), owner));
+        let (channel, now, mut state) = (Arc::from(channel), Instant::now(), self.state.lock());
+        let is_blind = message.is_none() && !state.messages.contains_key(&channel);
+        state.put(&channel, message);
+        if self.barrier.get().is_none() {
+            return;
+        }
+
+        if is_blind && state.unsaved.len() >= MAX_BLIND_DELETIONS {
+            return publisher.map_or((), |client| Hold::new(client).fail());
+        }
+        state.unsaved.insert(channel, now);
+        state.holds.extend(publisher.map(Hold::new));
+        if state.save_within(if publisher.is_some() { Duration::ZERO } else { WRITE_BEHIND }, now) {
+            self.wake.notify(1);
+        }
+    }
+
+    /// Blocks a client's acknowledgements until the cache has every update that any server has accepted so far.
+    ///
+    /// A new subscription would otherwise miss an update that it is too late to receive live. While the database or
+    /// another server is unavailable, this gives up.
+    pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>) {
+        let Some(barrier) = self.barrier.get().cloned() else { return };
+        if self.state.lock().cannot_read {
+            return;
+        }
+        let (this, pending) = (self.clone(), PendingCommand::new(client));
+        rt::spawn(async move {
+            if this.server.engine().is_ok() {
+                barrier.wait(this.server.cluster.peer_timeout / 4).await;
+            }
+            let refreshed = this.state.lock().add_waiter();
+            this.wake.notify(1);
+            if rt::before(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
+                this.state.lock().cannot_read = true;
+            }
+            drop(pending);
+        });
+    }
+
+    /// Saves the buffered updates, unless the database is failing.
+    pub fn flush(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut state = self.state.lock();
+        let is_needed = (state.is_saving || !state.unsaved.is_empty()) && !state.cannot_write;
+        let saved = is_needed.then(|| state.add_waiter());
+        self.wake.notify(usize::from(is_needed));
+        async move {
+            if let Some(saved) = saved {
+                let _ = saved.await;
             }
         }
-        self.after = key;
-        self.parsed.pattern.is_wild()
+    }
+}
+
+/// Keeps the cache and the database consistent. Saves and refreshes never overlap.
+struct Task {
+    cache: Arc<RetainedStore>,
+    /// The version of the table that the cache reflects.
+    version: i64,
+    /// The database time of the previous save, in milliseconds since the Unix epoch.
+    saved_ms: i64,
+    /// Whether the table may have expired rows.
+    has_expired: bool,
+}
+
+impl Task {
+    async fn run(mut self) {
+        let cache = self.cache.clone();
+        let hints = cache.server.cluster.peers.hints.subscribe(|hint| *hint == Hint::Retained);
+        let mut refresh_at = Instant::now() + POLL_INTERVAL;
+        loop {
+            let (woken, now) = (cache.wake.listen(), Now::read());
+            self.expire(now);
+            let (waiters, is_due) = {
+                let mut state = cache.state.lock();
+                let is_awaited = !state.waiters.is_empty() && !state.cannot_write;
+                let is_due = state.save_at.is_some_and(|at| is_awaited || at <= now.instant);
+                (std::mem::take(&mut state.waiters), is_due)
+            };
+
+            if is_due {
+                self.save().await;
+            }
+            if !waiters.is_empty() || refresh_at <= now.instant {
+                let refreshed = self.refresh().await;
+                cache.state.lock().cannot_read = refreshed.is_err();
+                refresh_at = Instant::now() + POLL_INTERVAL;
+            }
+            drop(waiters);
+
+            let deadline = cache.state.lock().save_at.map_or(refresh_at, |at| at.min(refresh_at));
+            if let Some(Either::Left(_)) = rt::before(deadline, select(pin!(hints.next()), woken)).await {
+                refresh_at = now.instant;
+            }
+        }
+    }
+
+    /// Drops expired messages from the cache, and schedules the deletion of their rows.
+    fn expire(&mut self, now: Now) {
+        let mut state = self.cache.state.lock();
+        while let Some((_, channel)) = state.expiries.first().filter(|first| first.0 <= now.unix_ms).cloned()
+        {
+            state.put(&channel, None);
+            state.save_within(WRITE_BEHIND, now.instant);
+            self.has_expired = true;
+        }
+    }
+
+    /// Commits the buffered updates. After a failure they stay buffered, and their publishers are refused.
+    async fn save(&mut self) {
+        let cache = self.cache.clone();
+        let Some(store) = &cache.server.store else { return };
+        let (updates, holds) = {
+            let state = &mut *cache.state.lock();
+            (state.save_at, state.is_saving) = (None, true);
+            let updates = state.unsaved.drain().map(|(channel, at)| {
+                let message = state.messages.get(&channel).cloned();
+                (channel, message, at)
+            });
+            (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.holds))
+        };
+
+        let (batch, has_expired, not_before_ms) = (updates.clone(), self.has_expired, self.saved_ms);
+        let work = move |sql: &mut dyn hubbub_store::Transaction| {
+            if has_expired {
+                retained::delete_expired(sql)?;
+            }
+            let updates = batch.iter().map(|(channel, message, at)| Update {
+                channel,
+                message: message.as_deref().map(Message::to_row),
+                at: *at,
+            });
+            retained::save(sql, &updates.collect::<Vec<_>>(), not_before_ms)
+        };
+        let saved =
+            if holds.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
+
+        let mut state = cache.state.lock();
+        (state.is_saving, state.cannot_write) = (false, saved.is_err());
+        match saved {
+            Ok(saved) => {
+                for (channel, winner) in saved.superseded {
+                    state.put_stored(&channel.into(), winner.map(Message::from_row));
+                }
+                if saved.versions.start == self.version {
+                    self.version = saved.versions.end;
+                }
+                (self.saved_ms, self.has_expired) = (saved.now_ms, false);
+                cache.server.cluster.peers.hints.announce(Hint::Retained);
+            }
+            Err(_) => {
+                for (channel, _, at) in updates.iter() {
+                    state.unsaved.entry(channel.clone()).or_insert(*at);
+                }
+                state.save_within(POLL_INTERVAL, Instant::now());
+                holds.iter().for_each(Hold::fail);
+            }
+        }
+    }
+
+    /// Applies the rows that have changed since the last call.
+    async fn refresh(&mut self) -> Result<(), Refusal> {
+        let Some(store) = &self.cache.server.store else { return Ok(()) };
+        let since = self.version;
+        let changes = store.query(Tenant::default().id, move |sql| {
+            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), Message::from_row(row));
+            Ok(retained::changes(sql, since)?.map(convert))
+        });
+        let changes = changes.await?;
+
+        let deleted: Vec<Arc<str>> = if changes.is_snapshot {
+            let stored: HashSet<_> = changes.rows.iter().map(|(channel, _)| channel).collect();
+            self.cache.state.lock().messages.keys().filter(|known| !stored.contains(known)).cloned().collect()
+        } else {
+            changes.deleted.into_iter().map(Arc::from).collect()
+        };
+        let deletions = deleted.into_iter().map(|channel| (channel, None));
+        let rows = changes.rows.into_iter().map(|(channel, message)| (channel, Some(message)));
+        for (count, (channel, message)) in (1..).zip(deletions.chain(rows)) {
+            self.cache.state.lock().put_stored(&channel, message);
+            if count % ROWS_PER_TURN == 0 {
+                rt::turn_of_long_work().await;
+            }
+        }
+        self.version = changes.version;
+        Ok(())
     }
 }

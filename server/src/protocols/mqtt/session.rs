@@ -18,6 +18,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,8 @@ pub struct Session {
     pub subscriber: Arc<Client>,
     /// Whether it is stored, and may outlive its connection.
     pub is_persistent: bool,
+    /// Whether some subscription still lacks retained messages.
+    pub is_scanning: AtomicBool,
     /// What changes.
     pub state: Mutex<State>,
 }
@@ -55,9 +58,17 @@ pub struct State {
     pub lingers_until: Option<Instant>,
     /// Whether the log has said that its queue is full.
     pub has_warned: bool,
+    /// The retained messages that other servers have replaced during a scan, by subscription number and channel. The cache
+    /// may lag behind these live messages.
+    superseded: HashSet<(u64, Box<str>)>,
 }
 
 impl State {
+    /// Returns whether a subscription has had a newer retained message of a channel than the cache may have.
+    pub fn is_superseded(&self, number: u64, channel: &str) -> bool {
+        !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
+    }
+
     /// Logs that messages are dropped, once each time that the client is away.
     pub fn warn(&mut self) {
         if !std::mem::replace(&mut self.has_warned, true) {
@@ -157,6 +168,8 @@ impl Session {
         if self.is_persistent && known.is_none() {
             check_room(&hub.values, self.subscriber.tenant(), "", filter.text.len(), 100)?;
         }
+        self.is_scanning.fetch_or(filter.lacks_retained, Ordering::Relaxed);
+        self.state.lock().superseded.retain(|(number, _)| *number != filter.number);
         self.route(&filter, batch)?;
         let filters = &mut self.state.lock().record.filters;
         match filters.iter_mut().find(|known| known.number == filter.number) {
@@ -238,6 +251,14 @@ impl Session {
         drop(state);
         self.server.hub.channels.unsubscribe_number(&self.subscriber, number);
         true
+    }
+
+    /// Records that all subscriptions have had their retained messages.
+    pub fn end_scans(&self) {
+        let mut state = self.state.lock();
+        state.record.filters.iter_mut().for_each(|filter| filter.lacks_retained = false);
+        state.superseded = HashSet::new();
+        self.is_scanning.store(false, Ordering::Relaxed);
     }
 
     /// Whether the client may read a channel now.
@@ -438,15 +459,17 @@ impl Handler for Route {
         {
             return Take::First(0, 0);
         }
-        if self.is_shared {
+        let may_supersede = filter.lacks_retained && session.is_scanning.load(Ordering::Relaxed);
+        if self.is_shared && !may_supersede {
             return Take::First(messages.len(), message::shared_number(filter.id, filter.has(KEEPS_RETAIN)));
         }
         let mut state = session.state.lock();
         for one in messages {
-            let entry = Entry::new(
-                (one.id.unwrap_or_default(), filter.number),
-                filter.delivery(&Terms::of(one.headers)),
-            );
+            let terms = Terms::of(one.headers);
+            if may_supersede && terms.retain && publisher.is_none() && state.link.is_some() {
+                state.superseded.insert((filter.number, one.channel.into()));
+            }
+            let entry = Entry::new((one.id.unwrap_or_default(), filter.number), filter.delivery(&terms));
             session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);
         }
         Take::Queued

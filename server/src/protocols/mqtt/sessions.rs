@@ -5,6 +5,7 @@
 
 use super::message::{self, format, Terms};
 use super::record::{self, check_room, Key, Record, Will, ALL, QUEUES, SESSIONS};
+use super::retained::RetainedStore;
 use super::session::{Link, Session, STORED};
 use super::write::Wire;
 use crate::net::writer::Writer;
@@ -32,6 +33,7 @@ const LOOK: usize = 64;
 /// What all MQTT connections share.
 pub struct Mqtt {
     pub(super) server: Arc<Server>,
+    pub(super) retained: Arc<RetainedStore>,
     /// Held while a session begins, moves or ends. It is taken before all other locks.
     table: Mutex<Table>,
     /// Notified when there is a new persistent session.
@@ -74,6 +76,7 @@ impl Mqtt {
     pub fn new(server: &Arc<Server>) -> Arc<Mqtt> {
         Arc::new(Mqtt {
             server: server.clone(),
+            retained: RetainedStore::new(server),
             table: Mutex::default(),
             more: Event::new(),
             log_limit: Mutex::default(),
@@ -81,10 +84,17 @@ impl Mqtt {
     }
 
     /// Resumes the stored sessions, and starts the task that looks after them. Call it before any client comes.
-    pub fn start(self: &Arc<Self>, writer: &Arc<Writer>) {
+    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), Refusal> {
+        self.retained.start(writer).await?;
         let mut batch = Batch::new(Now::read());
         self.stored().into_iter().for_each(|key| self.follow(key, &[], &mut batch));
         rt::spawn(self.clone().keep(writer.clone(), batch));
+        Ok(())
+    }
+
+    /// Saves what is written behind.
+    pub async fn flush(&self) {
+        self.retained.flush().await;
     }
 
     /// Asks the other servers to collect the messages of all sessions, because this one is about to stop.
@@ -291,16 +301,12 @@ impl Mqtt {
             let grant = server.authorize(&caller, &channel, now)?;
             server.publish(&caller, &grant, Messages::new(&[draft.item()]), Vec::new, batch)
         };
-        let published = match Terms::of(draft.headers.as_deref()).retain {
-            true => record::retain(
-                &server.hub.values,
-                session.subscriber.tenant(),
-                &channel,
-                &draft,
-                now.unix_ms,
-                publish,
-            ),
-            false => publish(),
+        let owner = session.subscriber.tenant();
+        let published = if Terms::of(draft.headers.as_deref()).retain {
+            let published = self.retained.check(owner, &channel, &draft).and_then(|()| publish());
+            published.inspect(|_| self.retained.set(owner, &channel, draft.clone(), None))
+        } else {
+            publish()
         };
         published.err().inspect(|refusal| self.log(&session.subscriber, refusal, batch));
     }
@@ -315,6 +321,7 @@ impl Mqtt {
             server: self.server.clone(),
             subscriber,
             is_persistent,
+            is_scanning: Default::default(),
             state: Mutex::default(),
         });
         table.of(&session).insert(key, session.clone());

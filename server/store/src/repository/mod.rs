@@ -1,16 +1,21 @@
 //! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
 
 pub mod attachment;
+mod feed;
 pub mod groups;
 pub mod inbox;
 pub mod peers;
 pub mod queue;
+pub mod retained;
 pub mod schedule;
+
+pub use feed::Changes;
 
 use crate::{Error, Sql};
 
 /// Deletes the rows that belong to a channel. Runs in the transaction that deletes the channel.
 pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    retained::delete(sql, channel)?;
     queue::delete_by_channel(sql, channel)?;
     attachment::delete_by_channel(sql, channel)?;
     Ok(())

@@ -48,6 +48,8 @@ fn read(ask: &Ask, raw: &RawValue) -> Result<Reply, serde_json::Error> {
         Op::Token if raw.contains("\"token\"") => Reply::Token(serde_json::from_str(raw)?),
         Op::Access if raw.contains("\"allowed\"") => Reply::Decision(serde_json::from_str(raw)?),
         Op::Access => Reply::Access(serde_json::from_str(raw)?),
+        Op::Retained => Reply::Retained(serde_json::from_str(raw)?),
+        Op::Unretain => return done(format!("deleted the retained message of {}", ask.text("channel"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
         Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
         // These three name what they are about, which JSON does not repeat.

@@ -12,6 +12,7 @@ use hubbub_hub::{Batch, Published};
 use hubbub_shared::limits::MAX_CHANNEL_BYTES;
 use hubbub_shared::refusal::{Code, Refusal};
 use std::borrow::Cow;
+use std::sync::atomic::Ordering;
 
 impl Connection {
     /// The topic of a message, which an alias may stand for.
@@ -68,11 +69,13 @@ impl Connection {
         acks.extend((message.qos > 0).then_some((if message.qos == 1 { PUBACK } else { PUBREC }, packet)));
         let published = match draft {
             Ok(draft) if message.retain => {
-                run.drafts.push(draft.clone());
-                let (channel, now_ms) = (run.channel().to_owned(), batch.now.unix_ms);
                 batch.ran_command();
-                record::retain(&server.hub.values, self.client.tenant(), &channel, &draft, now_ms, || {
-                    run.publish(true, &self.caller, server, batch)
+                let (retained, owner) = (&self.mqtt.retained, self.client.tenant());
+                retained.check(owner, run.channel(), &draft).and_then(|()| {
+                    run.drafts.push(draft.clone());
+                    let published = run.publish(true, &self.caller, server, batch)?;
+                    retained.set(owner, run.channel(), draft, (message.qos > 0).then_some(&self.client));
+                    Ok(published)
                 })
             }
             Ok(draft) => {
@@ -118,13 +121,19 @@ impl Connection {
         if matches!(published, Ok(None)) && !messages.acks.is_empty() {
             self.changes_before_commit.get_or_insert(self.mqtt.server.hub.values.changes());
         }
+        // Another thread may have failed the commit already.
+        let is_committing = self.client.is_waiting() || self.client.was_refused.load(Ordering::Acquire);
         for (kind, packet) in messages.acks.drain(..) {
             self.answers.push(match &published {
-                Ok(None) => Answer::Open(kind, packet),
-                Ok(Some(Published { receivers: 0, .. })) if kind == PUBACK => {
-                    Answer::Ack(kind, packet, NO_SUBSCRIBERS)
+                Ok(published) => {
+                    let is_unheard = kind == PUBACK && published.is_some_and(|it| it.receivers == 0);
+                    let code = if is_unheard { NO_SUBSCRIBERS } else { SUCCESS };
+                    if is_committing {
+                        Answer::Open(kind, packet, code)
+                    } else {
+                        Answer::Ack(kind, packet, code)
+                    }
                 }
-                Ok(Some(_)) => Answer::Ack(kind, packet, SUCCESS),
                 // Older versions cannot say no. Their clients send again after a reconnect, if that can help.
                 Err(refusal)
                     if !self.wire.is_v5 && !matches!(refusal.code, Code::NotAllowed | Code::BadChannel) =>

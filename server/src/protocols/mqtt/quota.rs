@@ -1,0 +1,50 @@
+//! The capacity for stored MQTT state, and each tenant's share of it. Pure.
+
+use hubbub_hub::memory;
+use hubbub_hub::quota::{self, Tenant};
+use hubbub_shared::limits::{Limits, MAX_MQTT_BYTES};
+use hubbub_shared::refusal::{Code, Refusal};
+use std::collections::HashMap;
+
+/// Returns the bytes from which the capacity of each kind of state is derived.
+pub fn capacity(limits: &Limits) -> usize {
+    MAX_MQTT_BYTES.min(limits.max_memory / 8)
+}
+
+/// The bytes that each tenant holds of one kind of state.
+#[derive(Default)]
+pub struct Usage {
+    total: usize,
+    by_tenant: HashMap<Tenant, usize>,
+}
+
+impl Usage {
+    /// Charges `bytes` to a tenant.
+    pub fn add(&mut self, owner: Tenant, bytes: usize) {
+        self.total += bytes;
+        *self.by_tenant.entry(owner).or_default() += bytes;
+    }
+
+    /// Reverts [`Usage::add`].
+    pub fn remove(&mut self, owner: Tenant, bytes: usize) {
+        self.total -= bytes;
+        if let Some(held) = self.by_tenant.remove(&owner).filter(|held| *held > bytes) {
+            self.by_tenant.insert(owner, held - bytes);
+        }
+    }
+
+    /// Checks that a tenant may hold `bytes` more.
+    ///
+    /// # Errors
+    /// `too-many`, naming `what`, if that exceeds `capacity` or the tenant's fair share of it.
+    pub fn check(&self, owner: Tenant, bytes: usize, capacity: usize, what: &str) -> Result<(), Refusal> {
+        if self.total + bytes > capacity || !memory::may_hold(bytes) {
+            return Err(Refusal::new(Code::TooMany, format!("there is no room for more {what}")));
+        }
+        let held = self.by_tenant.get(&owner).copied().unwrap_or_default();
+        if !owner.may_hold(held + bytes, self.total, capacity) {
+            return Err(quota::exceeded(what));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! Change feeds, by which caches follow a table incrementally.
+//!
+//! A transaction that changes the table takes the next version under a lock, so versions ascend in commit order. It stamps
+//! its rows with that version, and logs its deletions. A reader that is too far behind gets a snapshot.
+
+use super::lock_hub;
+use crate::{Error, Param, Sql};
+
+/// The number of versions for which a deletion is remembered. A guess at some minutes on a busy hub.
+const REMEMBERED_VERSIONS: i64 = 10_000;
+
+/// The changes of a table since some version.
+#[derive(Debug)]
+pub struct Changes<T> {
+    /// The version to continue from. Some rows may be newer, and are returned again then.
+    pub version: i64,
+    /// Whether `rows` is the whole table, so that everything else was deleted.
+    pub is_snapshot: bool,
+    /// The keys of deleted rows. Apply them before `rows`.
+    pub deleted: Vec<String>,
+    /// The new and changed rows.
+    pub rows: Vec<T>,
+}
+
+impl<T> Changes<T> {
+    /// Converts the rows.
+    pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Changes<U> {
+        let Changes { version, is_snapshot, deleted, rows } = self;
+        Changes { version, is_snapshot, deleted, rows: rows.into_iter().map(convert).collect() }
+    }
+}
+
+/// One version of a feed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Version {
+    feed: &'static str,
+    pub number: i64,
+    /// The database clock when it was taken, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+}
+
+/// Takes the next version of a feed. Other writers wait until the transaction ends.
+pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, Error> {
+    // One lock for all feeds: transactions are committed in groups, and take their locks in any order.
+    lock_hub(sql)?;
+    let upsert = "INSERT INTO mqtt_feed (name, version, horizon) VALUES ($1, 1, 0)
+        ON CONFLICT (name) DO UPDATE SET version = mqtt_feed.version + 1 RETURNING version, now_ms()";
+    let row = sql.query_one(upsert, &[&feed])?;
+    Ok(Version { feed, number: row.get(0)?, now_ms: row.get(1)? })
+}
+
+impl Version {
+    /// Logs the deletion of keys, each with its time, and forgets old deletions.
+    pub(super) fn log_deletions(self, sql: &mut dyn Sql, keys: &[(&str, i64)]) -> Result<(), Error> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let upsert = "INSERT INTO mqtt_deletion (feed, key, version, deleted_ms) VALUES ($1, $2, $3, $4)
+            ON CONFLICT (feed, key) DO UPDATE SET version = excluded.version, deleted_ms = excluded.deleted_ms";
+        let rows = keys.iter().map(|(key, at_ms)| {
+            vec![Param::Text(self.feed), Param::Text(key), Param::Int(self.number), Param::Int(*at_ms)]
+        });
+        sql.execute_many(upsert, &rows.collect::<Vec<_>>())?;
+
+        // One version may have many deletions, so their number is bounded too.
+        let nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 OFFSET $2";
+        let mut horizon = self.number - REMEMBERED_VERSIONS;
+        if keys.len() > 1 {
+            let nth = sql.query_opt(nth, &[&self.feed, &(5 * REMEMBERED_VERSIONS)])?;
+            horizon = horizon.max(nth.map_or(Ok(0), |row| row.get(0))?);
+        }
+        let forget = "DELETE FROM mqtt_deletion WHERE feed = $1 AND version <= $2";
+        if sql.execute(forget, &[&self.feed, &horizon])? > 0 {
+            sql.execute("UPDATE mqtt_feed SET horizon = $2 WHERE name = $1", &[&self.feed, &horizon])?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the changes after version `since`. `rows_after` reads the rows whose version exceeds its argument.
+pub(super) fn changes<T>(
+    sql: &mut dyn Sql,
+    feed: &str,
+    since: i64,
+    rows_after: impl FnOnce(&mut dyn Sql, i64) -> Result<Vec<T>, Error>,
+) -> Result<Changes<T>, Error> {
+    let (version, _) = head(sql, feed)?;
+    if version == since {
+        return Ok(Changes { version, is_snapshot: false, deleted: Vec::new(), rows: Vec::new() });
+    }
+
+    let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
+    let deleted =
+        sql.query(select, &[&feed, &since])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    // The horizon is read after the deletions, because it may move meanwhile. A restored backup has a lower version.
+    let is_snapshot = since < head(sql, feed)?.1 || version < since;
+    let rows = rows_after(sql, if is_snapshot { 0 } else { since })?;
+    Ok(Changes { version, is_snapshot, deleted, rows })
+}
+
+/// Returns the version and the horizon of a feed.
+pub(super) fn head(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
+    let row = sql.query_opt("SELECT version, horizon FROM mqtt_feed WHERE name = $1", &[&feed])?;
+    row.map_or(Ok((0, 0)), |row| Ok((row.get(0)?, row.get(1)?)))
+}

@@ -1,0 +1,195 @@
+//! MQTT retained messages: at most one per channel.
+//!
+//! Servers buffer updates, so these arrive out of order. The one that was published last, by the database clock, wins.
+
+use super::feed::{self, Changes};
+use super::lock_hub;
+use crate::{Error, Param, Row, Sql, ToParam};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::time::Instant;
+
+const FEED: &str = "retained";
+
+/// A retained message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Retained {
+    /// The tenant that it is charged to.
+    pub owner: String,
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<i64>,
+    /// Its headers, as a JSON object.
+    pub headers: Option<String>,
+    /// The channel to reply to.
+    pub reply: Option<String>,
+    /// The bytes that were published.
+    pub payload: Vec<u8>,
+}
+
+/// A new state of one channel.
+#[derive(Debug)]
+pub struct Update<'a> {
+    /// The channel.
+    pub channel: &'a str,
+    /// Its retained message, or `None` to delete that.
+    pub message: Option<Retained>,
+    /// When it was published.
+    pub at: Instant,
+}
+
+/// The result of [`save`].
+#[derive(Debug)]
+pub struct Saved {
+    /// The versions of the table before and after.
+    pub versions: Range<i64>,
+    /// The database clock, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    /// The channels that have a later update, with their current message.
+    pub superseded: Vec<(String, Option<Retained>)>,
+}
+
+/// A retained message without its content.
+#[derive(Debug)]
+pub struct Summary {
+    /// Its channel.
+    pub channel: String,
+    /// The length of its payload.
+    pub bytes: u64,
+    /// When it was published, in milliseconds since the Unix epoch.
+    pub updated_ms: i64,
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<i64>,
+}
+
+/// Applies updates of distinct channels. Pass the caller's previous [`Saved::now_ms`] as `not_before_ms`, so that its own
+/// updates keep their order.
+pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>], not_before_ms: i64) -> Result<Saved, Error> {
+    lock_hub(sql)?;
+    let now = Instant::now();
+    let version = feed::advance(sql, FEED)?;
+    // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
+    let published_ms = |update: &Update<'_>| {
+        let age_ms = now.saturating_duration_since(update.at).as_millis() as i64;
+        (version.now_ms - age_ms).max(not_before_ms).min(version.now_ms)
+    };
+
+    let channels: Vec<String> = updates.iter().map(|update| update.channel.to_owned()).collect();
+    let known = last_updates(sql, &channels)?;
+    // A time in the future means that the database clock was set back.
+    let (superseded, current): (Vec<_>, Vec<_>) = updates.iter().partition(|update| {
+        known
+            .get(update.channel)
+            .is_some_and(|at_ms| (published_ms(update) + 1..=version.now_ms).contains(at_ms))
+    });
+    let current =
+        current.iter().map(|update| (update.channel, update.message.as_ref(), published_ms(update)));
+    write(sql, version, &current.collect::<Vec<_>>())?;
+
+    let select = "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
+    let winner = |update: &Update<'_>| {
+        let row = sql.query_opt(select, &[&update.channel])?;
+        Ok((update.channel.to_owned(), row.as_ref().map(decode).transpose()?))
+    };
+    Ok(Saved {
+        versions: version.number - 1..version.number,
+        now_ms: version.now_ms,
+        superseded: superseded.into_iter().map(winner).collect::<Result<_, Error>>()?,
+    })
+}
+
+/// Applies the state that a channel had at `at_ms`, unless a later one is stored.
+pub fn import(sql: &mut dyn Sql, channel: &str, message: Option<&Retained>, at_ms: i64) -> Result<(), Error> {
+    let version = feed::advance(sql, FEED)?;
+    if last_updates(sql, &[channel.to_owned()])?.get(channel).is_some_and(|known_ms| *known_ms > at_ms) {
+        return Ok(());
+    }
+    write(sql, version, &[(channel, message, at_ms)])
+}
+
+/// Deletes the retained message of a channel, and supersedes buffered updates. Returns whether there was a row.
+pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
+    let version = feed::advance(sql, FEED)?;
+    version.log_deletions(sql, &[(channel, version.now_ms)])?;
+    Ok(sql.execute("DELETE FROM mqtt_retained WHERE channel = $1", &[&channel])? > 0)
+}
+
+/// Deletes the expired messages. This is not logged, because every cache expires its own copies.
+pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
+    lock_hub(sql)?;
+    sql.execute("DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()", &[]).map(drop)
+}
+
+/// Returns the changes after a version, with the channel of each message. Version 0 is the empty table.
+pub fn changes(sql: &mut dyn Sql, since: i64) -> Result<Changes<(String, Retained)>, Error> {
+    feed::changes(sql, FEED, since, |sql, after| {
+        let select =
+            "SELECT owner, expires_ms, headers, reply, payload, channel FROM mqtt_retained WHERE version > $1";
+        sql.query(select, &[&after])?.into_iter().map(|row| Ok((row.get(5)?, decode(&row)?))).collect()
+    })
+}
+
+/// Lists at most `limit` unexpired messages in the order of their channels, after the channel `after`.
+pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>, Error> {
+    let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms FROM mqtt_retained
+        WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms()) ORDER BY channel LIMIT $2";
+    let summary = |row: &Row| {
+        Ok(Summary {
+            channel: row.get(0)?,
+            bytes: row.get(1)?,
+            updated_ms: row.get(2)?,
+            expires_ms: row.get(3)?,
+        })
+    };
+    sql.query(select, &[&after, &limit])?.iter().map(summary).collect()
+}
+
+/// Returns when each channel was last updated, as far as that is known.
+fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
+    let select = "SELECT key, deleted_ms FROM mqtt_deletion WHERE feed = $2 AND key = ANY($1)
+        UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
+    sql.query(select, &[&channels, &FEED])?.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+}
+
+fn write(
+    sql: &mut dyn Sql,
+    version: feed::Version,
+    updates: &[(&str, Option<&Retained>, i64)],
+) -> Result<(), Error> {
+    let (mut rows, mut deleted) = (Vec::new(), Vec::new());
+    for &(channel, message, at_ms) in updates {
+        match message {
+            Some(message) => rows.push(vec![
+                Param::Text(channel),
+                Param::Int(version.number),
+                Param::Int(at_ms),
+                message.owner.to_param(),
+                message.expires_ms.to_param(),
+                message.headers.to_param(),
+                message.reply.to_param(),
+                message.payload.to_param(),
+            ]),
+            None => deleted.push((channel, at_ms)),
+        }
+    }
+
+    let upsert =
+        "INSERT INTO mqtt_retained (channel, version, updated_ms, owner, expires_ms, headers, reply, payload)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT (channel) DO UPDATE
+        SET version = excluded.version, updated_ms = excluded.updated_ms, owner = excluded.owner,
+            expires_ms = excluded.expires_ms, headers = excluded.headers, reply = excluded.reply,
+            payload = excluded.payload";
+    sql.execute_many(upsert, &rows)?;
+    let keys: Vec<_> = deleted.iter().map(|(channel, _)| vec![Param::Text(channel)]).collect();
+    sql.execute_many("DELETE FROM mqtt_retained WHERE channel = $1", &keys)?;
+    version.log_deletions(sql, &deleted)
+}
+
+fn decode(row: &Row) -> Result<Retained, Error> {
+    Ok(Retained {
+        owner: row.get(0)?,
+        expires_ms: row.get(1)?,
+        headers: row.get(2)?,
+        reply: row.get(3)?,
+        payload: row.get(4)?,
+    })
+}
