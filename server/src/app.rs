@@ -105,7 +105,6 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let _ = server.services.archive.set(Arc::new(on_disk));
         rt::spawn(order::keep(writer.clone(), store.clone()));
     }
-    rt::spawn(store::keep_values(hub.clone(), Some(store.clone())));
     rt::spawn(enforce(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
         rt::spawn(server.acl.clone().follow(engine.clone()));
@@ -141,8 +140,8 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
             }
             if let Some(watch) = watch {
                 // Not before the links: queue groups on other servers are to get what applications publish.
-                let (store, hub, access) = (store.clone(), hub.clone(), server.access.clone());
-                rt::unblock(move || order::watch(watch, &store, &hub, access))
+                let (store, hub) = (store.clone(), hub.clone());
+                rt::unblock(move || order::watch(watch, &store, &hub))
                     .await
                     .context("cannot start a thread")?;
             }
@@ -183,16 +182,14 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     if let Some(groups) = groups {
         rt::before(deadline.max(Instant::now() + LEAVING), groups.stop()).await;
     }
-    protocols.flush().await;
+    rt::before(deadline.max(Instant::now() + LEAVING), protocols.flush()).await;
     // Other servers must not lose anything because of a client that does not read.
     shell.leave(deadline.max(Instant::now() + LEAVING)).await;
     if let Ok(engine) = server.engine() {
         server.acl.save_uses(engine);
     }
     // Nothing changes any more.
-    if hub.values.has_unsaved() {
-        store.save_values(None);
-    }
+    rt::before(Instant::now() + LEAVING, protocols.flush()).await;
     registry::unregister(&store, server.cluster.id);
     rt::unblock(move || store.close()).await;
     drop((ready_file, held));

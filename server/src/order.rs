@@ -1,7 +1,6 @@
 //! Keeps the order of durable channels where all servers share a database ([`hubbub_hub::order`]): reads what this server has not
 //! delivered yet, and hears of what others have written. [`crate::app`] starts it.
 
-use crate::access::Access;
 use crate::net::writer::Writer;
 use crate::operations::Incoming;
 use crate::rt;
@@ -89,13 +88,8 @@ fn item<'a>(record: &Record<'a>) -> Item<'a> {
 }
 
 /// Starts the thread that hears of what others have written. It ends when the server drains.
-pub fn watch(
-    watch: Box<dyn Watch>,
-    store: &Arc<Store>,
-    hub: &Arc<Hub>,
-    access: Arc<Access>,
-) -> std::io::Result<()> {
-    let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), access, taking: None };
+pub fn watch(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
+    let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), taking: None };
     hub.channels.order.looked_ms.store(Now::read().unix_ms, Ordering::Relaxed);
     // The first client may ask for the promise.
     watcher.look();
@@ -106,7 +100,6 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
-    access: Arc<Access>,
     /// Tells when the writer has taken the messages of applications.
     taking: Option<Receiver<bool>>,
 }

@@ -238,6 +238,9 @@ verbs! {
     Unban "unban" [] "NAME|ADDRESS" "take a ban back" [req("whom", Word)] Admin;
     Retained "retained" ["list retained"] "[PATTERN]" "list the retained messages of MQTT" [opt("match", Word)] Admin;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel" [req("channel", Word)] Admin;
+    Sessions "sessions" ["list sessions"] "[NAME]" "list the persistent sessions of MQTT, or those of a client id or name"
+        [opt("name", Word)] Admin;
+    Discard "discard" [] "SESSION_ID" "delete a persistent session of MQTT with its messages" [req("session_id", Word)] Admin;
     Import "import" [] "" "add messages of an earlier time, as history has them" [req("messages", JsonOnly)] Admin JsonOnly;
     Drain "drain" [] "[DEADLINE_MS]" "send all clients away, then stop the server"
         [opt("deadline_ms", Word)] Admin;

@@ -127,12 +127,6 @@ pub const MAX_SCHEDULED_PER_TENANT: usize = 8 << 20;
 /// Bytes of each kind of stored MQTT state, or an eighth of the memory limit if that is less; over it: `too-many`. A guess:
 /// every server caches the retained messages and the subscriptions.
 pub const MAX_MQTT_BYTES: usize = 256 << 20;
-/// Bytes of stored sessions, or an eighth of the memory limit if that is less; over it:
-/// `too-many`. A guess: every server has all of them in memory.
-pub const MAX_VALUE_BYTES: usize = 256 << 20;
-/// Deletions of each kind of those that servers remember, so that one that was away does not bring them back. A guess; the oldest are
-/// forgotten.
-pub const MAX_DELETED_VALUES: usize = 50_000;
 /// Messages that are stored for an MQTT session while its client is away; they may have as many bytes as a client's queue.
 /// Ten times mosquitto's default. Newer ones are dropped.
 pub const MAX_SESSION_MESSAGES: usize = 10_000;

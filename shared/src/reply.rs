@@ -35,6 +35,7 @@ pub enum Reply {
     Services(ServicesReply),
     Groups(GroupsReply),
     Retained(RetainedReply),
+    Sessions(SessionsReply),
     Access(Box<AccessReply>),
     Decision(DecisionReply),
     Token(TokenReply),
@@ -408,6 +409,34 @@ pub struct RetainedInfo {
 pub struct RetainedReply {
     /// Sorted by channel.
     pub retained: Vec<RetainedInfo>,
+    /// Whether a limit cut the list.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+}
+
+/// A persistent session of MQTT, as `sessions` shows it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SessionInfo {
+    /// The argument for `discard`.
+    pub id: String,
+    /// The client id.
+    pub client_id: String,
+    /// The name of its client: that of its account, if it has one.
+    pub name: String,
+    /// The number of its subscriptions.
+    pub subscriptions: u64,
+    /// The number of its stored messages.
+    pub queued: u64,
+    /// When it expires (RFC 3339), unless its client is connected.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub expires_at: Option<String>,
+}
+
+/// The answer to `sessions`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+pub struct SessionsReply {
+    /// The oldest first.
+    pub sessions: Vec<SessionInfo>,
     /// Whether a limit cut the list.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,

@@ -66,6 +66,11 @@ impl Disk {
         }
     }
 
+    /// The options with which the servers of a [`Cluster`](crate::Cluster) share a store of this kind.
+    pub fn store_args(&self) -> Vec<String> {
+        self.database.iter().flat_map(|(_, url)| ["--store".to_owned(), url.clone()]).collect()
+    }
+
     /// Opens the database as the server `name` would.
     pub fn open(&self, name: &str) -> Box<dyn Database> {
         match &self.database {

@@ -229,6 +229,7 @@ fn shown_ok(command: &Value, ok: &Value) -> Vec<String> {
         "services" => Reply::Services(read(ok)),
         "groups" => Reply::Groups(read(ok)),
         "retained" => Reply::Retained(read(ok)),
+        "sessions" => Reply::Sessions(read(ok)),
         "access" if ok["allowed"].is_boolean() => Reply::Decision(read(ok)),
         "access" => Reply::Access(Box::new(read(ok))),
         "token" if ok["token"].is_string() => Reply::Token(read(ok)),

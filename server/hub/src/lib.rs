@@ -36,7 +36,6 @@ mod stream;
 mod subscribers;
 mod sys_event;
 pub mod time;
-mod values;
 
 pub use batch::{Batch, Dirty, MAX_WORK, NANOSECONDS_A_UNIT};
 pub use channel::{Channel, Retention, Topic, Unsaved};
@@ -48,14 +47,13 @@ pub use format::Format;
 pub use history::{History, Keep, Past, Record, Since};
 pub use kept::Creator;
 pub use log_limit::LogLimit;
-pub use message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};
+pub use message::{Accepted, Committed, Item, Published, Publisher, Reach, Run, Wanted};
 pub use principal::{AccountId, Credential, Principal};
 pub use remote::{Remote, Share};
 pub use size::{check_size, escaped_len};
 pub use stream::Stream;
 pub use sys_event::SysEvent;
 pub use time::{seconds, Now, Stamp};
-pub use values::{Value, Values};
 
 use groups::Groups;
 use hubbub_shared::encoding::{Direct, Out, Payload};
@@ -66,7 +64,7 @@ use once::{Keys, Once, Taken};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 /// The work of removing a client, and each of its subscriptions, in the batch's unit. A guess at 30 and 1 µs.
@@ -96,6 +94,14 @@ pub trait Observer: Send + Sync {
     fn batch_ends(&self, _hub: &Hub, _batch: &mut Batch) {}
 }
 
+/// Keeps messages for subscribers that are not connected. It is called after the fan-out, outside the channel's lock.
+pub trait PublishHook: Send + Sync {
+    /// Handles a run that this server has accepted. Returns for how many absent subscribers it is kept.
+    fn accepted(&self, run: &Accepted<'_>, batch: &mut Batch) -> u64;
+    /// Handles a run that another server has accepted, and has assigned to the members of `groups` here.
+    fn assigned(&self, run: &Accepted<'_>, groups: &[&str], batch: &mut Batch);
+}
+
 /// The state that all connections of one server share.
 pub struct Hub {
     /// This server's name.
@@ -112,8 +118,8 @@ pub struct Hub {
     pub once: Mutex<Once>,
     /// The groups whose members acknowledge messages.
     pub groups: Groups,
-    /// What protocols store.
-    pub values: Values,
+    /// Sees the messages that this server accepts.
+    pub publish_hook: OnceLock<Arc<dyn PublishHook>>,
     /// Counters for `stats`.
     pub counters: Counters,
     /// The configured limits.
@@ -134,7 +140,7 @@ impl Hub {
             channels: ChannelManager::new(&limits),
             once: Mutex::default(),
             groups: Groups::default(),
-            values: Values::new(&limits),
+            publish_hook: OnceLock::new(),
             counters: Counters::default(),
             limits,
             observers,
@@ -262,11 +268,16 @@ impl Hub {
         items: &[Item<'_>],
         batch: &mut Batch,
     ) -> Result<Published, Refusal> {
-        let published = self.channels.publish(channel, publisher, items, &self.origin, batch)?;
+        let mut published = self.channels.publish(channel, publisher, items, &self.origin, batch)?;
+        batch.messages_out += published.receivers * items.len() as u64;
         if publisher.reach == Reach::Cluster {
             batch.messages_in += items.len() as u64;
+            if let Some(hook) = self.publish_hook.get() {
+                let (channel, first_id) = (&*channel.name, published.first_id);
+                let run = Accepted { channel, first_id, items, publisher: publisher.client };
+                published.receivers += hook.accepted(&run, batch);
+            }
         }
-        batch.messages_out += published.receivers * items.len() as u64;
         Ok(published)
     }
 

@@ -95,6 +95,18 @@ pub struct Run<'a> {
     pub is_ordered: bool,
 }
 
+/// A run as a [`crate::PublishHook`] sees it.
+pub struct Accepted<'a> {
+    /// The channel.
+    pub channel: &'a str,
+    /// The id of the first message. Those of the others follow.
+    pub first_id: MessageId,
+    /// The messages.
+    pub items: &'a [Item<'a>],
+    /// The publisher's connection, if it is to this server.
+    pub publisher: Option<&'a Arc<Client>>,
+}
+
 impl Published {
     /// The same about the n-th message after the first.
     pub fn after(self, n: usize) -> Published {

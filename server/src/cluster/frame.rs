@@ -14,6 +14,7 @@ use hubbub_shared::names::{channel_str, client_str};
 use hubbub_shared::refusal::Refusal;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The longest frame. A guess: twice the largest message that a hub can be configured to accept (128 MiB).
@@ -103,15 +104,6 @@ pub enum Row {
     Closed(String, Closed),
     /// A channel exists, with its topic.
     Topic(String, Topic),
-    /// Something that a protocol stores: its key, when it was set, and its text.
-    Value(String, i64, Option<String>),
-}
-
-impl Row {
-    /// The row of a value.
-    pub fn value(key: &str, value: &hub::Value) -> Row {
-        Row::Value(key.to_owned(), value.at_ms, value.text.as_deref().map(str::to_owned))
-    }
 }
 
 /// Everything but messages and requests.
@@ -146,6 +138,8 @@ pub enum Control {
     Changed(Vec<Hint>),
     /// The sender has loaded this version of the ACLs, and re-authorized its clients.
     AclEnforced(i64),
+    /// Where clients reach the sender with NATS.
+    NatsAddr(SocketAddr),
     /// A message between the adapters of a client protocol: its topic, and its body as JSON.
     Protocol(String, String),
     /// The sender is about to stop. It closes the link when everything sent has been read.

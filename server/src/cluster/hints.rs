@@ -24,6 +24,8 @@ pub enum Hint {
     DeadLetters,
     /// MQTT retained messages.
     Retained,
+    /// Persistent MQTT sessions, or their queues.
+    Sessions,
 }
 
 /// Distributes hints to the subscribers on this server and on linked ones.

@@ -16,9 +16,9 @@ use hubbub_shared::limits::MAX_LINK_QUEUE;
 use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Set in the key of every peer, so that keys of peers and clients never collide.
 const PEER: u64 = 1 << 63;
@@ -35,6 +35,8 @@ pub struct Peer {
     pub origin: Arc<str>,
     /// The fingerprint of its certificate when the link began.
     pub tls: Option<Fingerprint>,
+    /// Where clients reach it with NATS.
+    pub nats_addr: OnceLock<SocketAddr>,
     /// Frames to send to it.
     pub outbox: Outbox,
     /// Whether it is about to stop, and everything that it had to send has arrived.
@@ -93,6 +95,7 @@ impl Peer {
             origin: member.origin().into(),
             member,
             tls: None,
+            nats_addr: OnceLock::new(),
             outbox: Outbox::of_server(MAX_LINK_QUEUE),
             has_said_all: AtomicBool::new(false),
             task: AtomicWaker::new(),

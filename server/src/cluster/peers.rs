@@ -16,7 +16,7 @@ use event_listener::Event;
 use hubbub_hub::block::{Block, Encoded};
 use hubbub_hub::once::Taken;
 use hubbub_hub::{
-    seconds, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Topic, Value, Wanted,
+    seconds, Accepted, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Topic, Wanted,
 };
 use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::MAX_LINK_QUEUE;
@@ -26,9 +26,10 @@ use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -59,6 +60,8 @@ pub struct Peers {
     pub acl_enforced: Event,
     /// The hints of this server and of linked ones.
     pub hints: Arc<Hints>,
+    /// Where clients reach this server with NATS. Set it before the first link.
+    pub nats_addr: OnceLock<SocketAddr>,
     protocol_handlers: RwLock<HashMap<&'static str, ProtocolHandler>>,
 }
 
@@ -88,6 +91,7 @@ impl Peers {
             changed: Event::new(),
             acl_enforced: Event::new(),
             hints: Arc::default(),
+            nats_addr: OnceLock::new(),
             protocol_handlers: RwLock::default(),
         }
     }
@@ -173,6 +177,9 @@ impl Peers {
         let now_us = self.clock_us(batch.now);
         // Those who subscribe from now on wait for the new server.
         *peer.unconfirmed.lock() = subscribers(hub).map(|client| (client.key, (client, now_us))).collect();
+        if let Some(addr) = self.nats_addr.get() {
+            send(peer, &Control::NatsAddr(*addr), batch);
+        }
         self.begin_snapshot(hub, peer, batch);
     }
 
@@ -330,18 +337,6 @@ impl Peers {
         }
     }
 
-    /// Sends the values that have changed here, as long as the links have room. The rest follows after later batches. Without
-    /// links nothing is kept for later: a new link begins with all values.
-    pub fn tell_values(&self, hub: &Hub, batch: &mut Batch) {
-        let peers = self.all();
-        while !peers.iter().any(|peer| peer.outbox.is_filling()) {
-            let Some((key, value)) = hub.values.take_untold() else { return };
-            if self.any() {
-                self.send_all(&Control::Rows(vec![Row::value(&key, &value)]), batch);
-            }
-        }
-    }
-
     /// Forwards hints to all peers.
     pub fn send_hints(&self, hints: Vec<Hint>, batch: &mut Batch) {
         if self.any() {
@@ -406,6 +401,10 @@ impl Peers {
             Frame::Control(Control::AclEnforced(version)) => {
                 peer.acl_version.store(version, Ordering::Release);
                 self.acl_enforced.notify(usize::MAX);
+            }
+            Frame::Control(Control::NatsAddr(addr)) => {
+                let _ = peer.nats_addr.set(addr);
+                self.changed.notify(usize::MAX);
             }
             Frame::Control(Control::Protocol(topic, body)) => {
                 batch.worked(ROW + body.len());
@@ -507,7 +506,6 @@ impl Peers {
                     announce_closed(hub, &peer.name, &id, &row, Some(&closed), &closed.reason, batch);
                 }
             }
-            Row::Value(key, at_ms, text) => hub.values.hear(&key, Value { at_ms, text: text.map(Arc::from) }),
             Row::Topic(channel, topic) => {
                 // Forward the new topic: the server that set it may go before it has told all others.
                 if hub.channels.keep_latest(&channel, topic.clone(), batch.now) {
@@ -554,7 +552,7 @@ impl Own {
             Row::Interest(pattern, share) => self.interest.set(pattern, share.clone()).0,
             Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
             Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
-            Row::Closed(..) | Row::Topic(..) | Row::Value(..) => false,
+            Row::Closed(..) | Row::Topic(..) => false,
         }
     }
 }
@@ -670,7 +668,12 @@ fn deliver_part(
         is_ordered: common.is_some(),
     };
     let wanted = Wanted { plain: run.plain, groups: &run.groups };
-    match hub.channels.deliver(&arrived, wanted, batch) {
+    let delivered = hub.channels.deliver(&arrived, wanted, batch);
+    if let Some(hook) = hub.publish_hook.get().filter(|_| !run.groups.is_empty()) {
+        let Run { channel, first_id, items, .. } = arrived;
+        hook.assigned(&Accepted { channel, first_id, items, publisher: None }, &run.groups, batch);
+    }
+    match delivered {
         Ok(receivers) => {
             batch.messages_out += receivers * arrived.items.len() as u64;
             receivers

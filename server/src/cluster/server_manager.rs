@@ -306,9 +306,6 @@ impl Observer for ServerManager {
             self.peers.tell_changes(hub, batch);
             self.peers.tell_committed(hub, batch);
         }
-        if hub.values.has_untold() {
-            self.peers.tell_values(hub, batch);
-        }
     }
 }
 

@@ -12,8 +12,6 @@ use std::sync::Arc;
 
 /// Rows of a part. A guess at half a millisecond.
 const PART: usize = 250;
-/// A part of the values ends after so many bytes.
-const PART_BYTES: usize = 256 << 10;
 
 /// Up to this many patterns are sorted: simulations must be able to repeat a run. More would take long.
 const MAX_SORTED: usize = 1_000;
@@ -27,8 +25,6 @@ pub struct Snapshot {
 }
 
 enum Stage {
-    /// What protocols store, after this key.
-    Values(Arc<str>),
     /// Channels after this one, with their topics.
     Channels(Arc<str>),
     Patterns(std::vec::IntoIter<Pattern>),
@@ -40,7 +36,7 @@ enum Stage {
 
 impl Default for Snapshot {
     fn default() -> Snapshot {
-        Snapshot { stage: Stage::Values("".into()), heartbeat: None }
+        Snapshot { stage: Stage::Channels("".into()), heartbeat: None }
     }
 }
 
@@ -49,18 +45,6 @@ impl Snapshot {
     pub fn next(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
         let mut rows = Vec::new();
         let next = match &mut self.stage {
-            Stage::Values(last) => {
-                let mut bytes = 0;
-                while let Some((key, value)) = hub.values.next("", last) {
-                    bytes += value.text.as_deref().map_or(0, str::len);
-                    rows.push(Row::value(&key, &value));
-                    *last = key;
-                    if rows.len() == PART || bytes >= PART_BYTES {
-                        return Some(rows);
-                    }
-                }
-                Stage::Channels("".into())
-            }
             Stage::Channels(last) => {
                 let part = hub.channels.after(Bound::Excluded(&**last), PART);
                 for channel in &part {

@@ -2,7 +2,6 @@
 //! What takes time counts as a pending command of the client, and the protocol answers when there are none.
 
 use super::context::{when_known, Asker, Caller, Result, Server};
-use super::durable::answered;
 use super::logins::Check;
 use super::publish::{Grant, Messages};
 use crate::translate::{Draft, Naming};
@@ -12,7 +11,6 @@ use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::reply::{Done, Reply};
 use std::borrow::Cow;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// Consecutive publishes to one channel. They are counted, encoded and queued together.
@@ -120,15 +118,6 @@ impl Server {
         if self.cluster.peers.any() {
             let asker = Asker { server: self, caller, id: None, batch };
             let _ = when_known(asker, Reply::Done(Done { said: String::new() }));
-        }
-    }
-
-    /// The client waits until the values that have changed are on disk.
-    pub fn await_values(&self, client: &Arc<Client>) {
-        if let Some(store) = &self.store {
-            let client = client.clone();
-            client.pending_commands.fetch_add(1, Ordering::AcqRel);
-            store.save_values(Some(Box::new(move |hub, _| answered(&client, hub))));
         }
     }
 

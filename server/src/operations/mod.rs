@@ -99,6 +99,8 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::History => channels::history,
         Op::Retained => mqtt::retained,
         Op::Unretain => mqtt::unretain,
+        Op::Sessions => mqtt::sessions,
+        Op::Discard => mqtt::discard,
         Op::Import => transfer::import,
         Op::Schedule => schedules::schedule,
         Op::Schedules => schedules::schedules,

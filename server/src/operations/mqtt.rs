@@ -5,10 +5,10 @@ use crate::engine::Hint;
 use crate::store::Store;
 use hubbub_hub::Stamp;
 use hubbub_shared::limits::MAX_LIST_ROWS;
-use hubbub_shared::names::{channel_str, Pattern};
+use hubbub_shared::names::{channel_str, quote, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::{Reply, RetainedInfo, RetainedReply};
-use hubbub_store::repository::retained;
+use hubbub_shared::reply::{Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply};
+use hubbub_store::repository::{retained, sessions};
 use std::sync::Arc;
 
 /// The size of a row of a list in the reply, in bytes, at the most. A guess.
@@ -51,6 +51,44 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
         deleted?;
         asker.server.cluster.peers.hints.announce(Hint::Retained);
         done(said)
+    })
+}
+
+pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
+    let (name, limit) = (call.command.text("name")?.map(|name| name.into_owned()), max_rows(&call)?);
+    let tenant = call.server.tenant_of(call.caller).id;
+    let rows = store(call.server)?.query(tenant, move |sql| {
+        let info = |row: sessions::Session| SessionInfo {
+            id: row.fence.session.to_string(),
+            // A client id may have 65,535 bytes.
+            client_id: row.identity.client_id.chars().take(ROW_BYTES / 4).collect(),
+            name: row.identity.name,
+            subscriptions: row.subscriptions.len() as u64,
+            queued: row.queued,
+            expires_at: row.left_ms.map(|left_ms| time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
+        };
+        Ok(sessions::list(sql, name.as_deref(), limit + 1)?.into_iter().map(info).collect::<Vec<_>>())
+    });
+
+    later(call.asker(), rows, move |_, rows| {
+        let mut sessions = rows?;
+        let truncated = sessions.len() > limit;
+        sessions.truncate(limit);
+        Ok(Outcome::Reply(Reply::Sessions(SessionsReply { sessions, truncated })))
+    })
+}
+
+pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
+    let text = call.command.required("session_id")?;
+    let unknown = Refusal::bad_argument(format!("there is no session {}; sessions lists them", quote(&text)));
+    let Ok(id) = text.parse() else { return Err(unknown) };
+    let deleted = store(call.server)?.transact(move |sql| sessions::delete(sql, id));
+    later(call.asker(), deleted, move |asker, existed| {
+        if !existed? {
+            return Err(unknown);
+        }
+        asker.server.cluster.peers.hints.announce(Hint::Sessions);
+        done(format!("discarded session {id}"))
     })
 }
 

@@ -79,7 +79,6 @@ impl Protocols {
         let mut batch = Batch::new(Now::read());
         self.nats.tell_all(&mut batch);
         writer.finish(batch).await;
-        self.mqtt.hand_over(writer).await;
     }
 
     /// The client port: the native protocol, unless the first bytes show another one.

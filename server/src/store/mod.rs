@@ -10,13 +10,11 @@ mod health;
 mod policy;
 mod saver;
 mod transact;
-mod values;
 
 pub use acl::has_acl;
 pub use archive::{message, OnDisk};
 pub use policy::RetentionPolicy;
 pub use saver::{as_stored, save_channel};
-pub use values::keep_values;
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
@@ -76,7 +74,6 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
     let (reader, last_place) = (database.reader()?, database.last_place());
     let server = database.server();
     hub.channels.history.resume(server, last_place);
-    values::restore(&*reader, hub)?;
     let mut left_out = 0;
     reader.channels(&mut |row| {
         let stored =

@@ -40,6 +40,16 @@ impl<'a> Draft<'a> {
         Draft { payload, headers: headers.finish().map(Cow::Owned), reply }
     }
 
+    /// Copies a message of the hub.
+    pub fn of(item: &Item<'_>) -> Draft<'static> {
+        Draft {
+            payload: text(item.payload),
+            headers: item.headers.map(Into::into),
+            reply: item.reply.clone(),
+        }
+        .into_owned()
+    }
+
     /// Restores a message from its [`Draft::stored_payload`] and its other fields.
     pub fn from_stored(payload: Vec<u8>, headers: Option<String>, reply: Option<String>) -> Self {
         let mut is_base64 = false;

@@ -22,6 +22,7 @@ const IMPORTERS: &[Importer] = &[
     schedules::import,
     groups::import,
     mqtt::import_retained,
+    mqtt::import_sessions,
     // Append here.
 ];
 

@@ -2,9 +2,15 @@
 
 use crate::translate::{each_header, Draft};
 use hubbub_hub::quota::Tenant;
+use hubbub_hub::{AccountId, Credential, Principal};
+use hubbub_store::repository::queue::NewJob;
 use hubbub_store::repository::retained::{self, Retained};
+use hubbub_store::repository::session_queue::{self, Writes};
+use hubbub_store::repository::sessions::{self, Attach, Change, Identity, SessionId, Subscription};
 use hubbub_store::{Error, Row, Transaction};
 use serde::Deserialize;
+use serde_json::{json, Value};
+use std::collections::BTreeMap;
 
 /// The member with which a value was charged to a tenant.
 #[derive(Deserialize)]
@@ -41,6 +47,129 @@ pub(super) fn import_retained(sql: &mut dyn Transaction) -> Result<(), Error> {
         retained::import(sql, channel, message.as_ref(), at_ms)?;
     }
     Ok(())
+}
+
+#[derive(Deserialize)]
+struct Session {
+    name: String,
+    #[serde(alias = "login")]
+    principal: StoredPrincipal,
+    left_ms: Option<i64>,
+    expiry_s: u32,
+    filters: Vec<Filter>,
+    received: Vec<u16>,
+    will: Option<Value>,
+}
+
+/// A principal, or the account name and token id of an older record.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum StoredPrincipal {
+    Current(Principal),
+    Legacy(Option<String>, Option<String>),
+}
+
+impl From<StoredPrincipal> for Principal {
+    fn from(stored: StoredPrincipal) -> Principal {
+        match stored {
+            StoredPrincipal::Current(principal) => principal,
+            StoredPrincipal::Legacy(None, None) => Principal::Anonymous,
+            StoredPrincipal::Legacy(None, Some(_)) => Principal::Operator,
+            StoredPrincipal::Legacy(Some(name), token) => {
+                let credential = token.map_or(Credential::Password(0), |id| Credential::Token(id.into()));
+                Principal::Account(AccountId { name: name.into(), serial: 0 }, credential)
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Filter {
+    text: String,
+    options: u16,
+    id: u32,
+    number: u64,
+    lacks_retained: bool,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    delivery: Value,
+    message: Option<(String, Draft<'static>)>,
+    is_released: bool,
+}
+
+/// Imports sessions and their queues. A session that the database has already is kept, and gets the queued messages.
+pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
+    for row in take(sql, "value/mqtt/session/")? {
+        let (key, at_ms): (&str, i64) = (row.get(0)?, row.get(1)?);
+        match (row.get::<Option<&str>>(2)?, sessions::find(sql, key)?) {
+            (Some(json), None) => parse(json).map_or(Ok(()), |session| import_session(sql, key, session))?,
+            (None, Some((fence, Some(left_ms)))) if left_ms < at_ms => {
+                sessions::delete(sql, fence.session)?;
+            }
+            _ => {}
+        }
+    }
+
+    let mut entries = take(sql, "value/mqtt/queue/")?;
+    // The keys are SESSION/MESSAGE/SUBSCRIPTION, and message ids sort by time.
+    entries.sort_by(|a, b| a.get::<&str>(0).ok().cmp(&b.get::<&str>(0).ok()));
+    for row in entries {
+        let Some((key, job)) = row.get::<&str>(0)?.split_once('/') else { continue };
+        if let Some((fence, _)) = sessions::find(sql, key)? {
+            import_entry(sql, fence.session, job, row.get::<Option<&str>>(2)?.and_then(parse))?;
+        }
+    }
+    // What is left are the addresses for NATS.
+    take(sql, "value/").map(drop)
+}
+
+fn import_session(sql: &mut dyn Transaction, key: &str, stored: Charged<Session>) -> Result<(), Error> {
+    let owner = stored.owner();
+    let Session { name, principal, left_ms, expiry_s, filters, received, will } = stored.value;
+    let principal = json!(Principal::from(principal));
+    // A client that was connected when its server stopped has not failed.
+    let will = will.filter(|_| left_ms.is_some()).map(|will| {
+        let delay_s = will["delay_s"].as_u64().unwrap_or_default() as u32;
+        (delay_s, json!({ "will": will, "name": name, "principal": principal, "owner": owner }).to_string())
+    });
+    let principal = principal.to_string();
+    let identity = Identity { key: key.to_owned(), name, principal, owner, expiry_s, ..Identity::default() };
+    let attached = sessions::attach(sql, &Attach { identity, expected: None, is_clean: true })?;
+    let Some(fence) = attached.and_then(|attached| attached.fence) else { return Ok(()) };
+
+    let subscriptions = filters.into_iter().map(|Filter { text, options, id, number, lacks_retained }| {
+        Change::Subscribe(Subscription { number, filter: text, options, identifier: id, lacks_retained })
+    });
+    let changes = subscriptions.chain(received.into_iter().map(Change::Receive));
+    sessions::apply(sql, fence, &changes.chain([Change::Detach { expiry_s, will }]).collect::<Vec<_>>())?;
+    if let (Some(left_ms), Some((_, Some(now_ms)))) = (left_ms, sessions::find(sql, key)?) {
+        sessions::backdate(sql, fence.session, key, (now_ms - left_ms).max(0))?;
+    }
+    Ok(())
+}
+
+/// Replaces or deletes one queued message.
+fn import_entry(
+    sql: &mut dyn Transaction,
+    session: SessionId,
+    key: &str,
+    entry: Option<Entry>,
+) -> Result<(), Error> {
+    let mut write =
+        |writes: Writes<'_>| session_queue::write(sql, &BTreeMap::from([(session, writes)]), |_, _, _| true);
+    write(Writes { remove: vec![key.to_owned()], ..Writes::default() })?;
+    let Some(Entry { delivery, message, is_released }) = entry else { return Ok(()) };
+
+    let (channel, draft) = (message.as_ref().map(|it| &*it.0), message.as_ref().map(|it| &it.1));
+    let (headers, reply) =
+        draft.map(|draft| (draft.headers.as_deref(), draft.reply.as_deref())).unwrap_or_default();
+    let metadata =
+        json!({ "delivery": delivery, "is_released": is_released, "headers": headers, "reply": reply });
+    let (metadata, payload) = (metadata.to_string(), draft.map(Draft::stored_payload).unwrap_or_default());
+    let job = NewJob { key: Some(key), channel, metadata: &metadata, payload: &payload, ..NewJob::default() };
+    write(Writes { add: vec![job], ..Writes::default() })
 }
 
 /// Deletes the rows whose keys have a prefix. Returns the rest of each key, its time and its entry.

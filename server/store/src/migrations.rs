@@ -39,5 +39,9 @@ pub(crate) const TABLES: &[&str] = &[
     "mqtt_feed",
     "mqtt_deletion",
     "mqtt_retained",
+    "mqtt_session",
+    "mqtt_subscription",
+    "mqtt_received",
+    "mqtt_usage",
     // Append here.
 ];

@@ -365,6 +365,18 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             more(count(list.retained.len(), "retained message"), list.truncated, &[])
         }
+        Reply::Sessions(list) => {
+            for s in &list.sessions {
+                let state =
+                    s.expires_at.as_ref().map_or("connected".to_owned(), |at| format!("expires {at}"));
+                let subscriptions = count(s.subscriptions as usize, "subscription");
+                rows.row(&format!(
+                    "{} {} {:?}: {subscriptions}, {} queued, {state}",
+                    s.id, s.name, s.client_id, s.queued
+                ));
+            }
+            more(count(list.sessions.len(), "session"), list.truncated, &[])
+        }
         Reply::Request(_) => String::new(), // written above
         Reply::Services(list) => {
             for s in &list.services {

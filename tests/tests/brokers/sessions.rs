@@ -1,7 +1,7 @@
 //! Persistent sessions and retained messages of MQTT: across connections, restarts and servers.
 
 use hubbub_tests::brokers::{packet, text, Connect};
-use hubbub_tests::{on_every_store, wait, Cluster, Disk, Encoding, Hub};
+use hubbub_tests::{on_every_store, Cluster, Disk, Encoding, Hub};
 
 const APP: Connect<'_> =
     Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
@@ -130,14 +130,11 @@ fn the_other_servers_collect_for_a_session_whose_server_is_gone() {
         cluster.wait_joined();
         end(&mut cluster, 0);
         for at in [1, 2] {
-            let mut client = cluster.client(at, Encoding::Json);
-            wait::until("the session", || (client.ask("stats").json()["subscriptions"] == 1).then_some(()));
-            client.ask("publish a missed").ok();
+            assert_eq!(Connect::default().to(cluster.hub(at)).publish("a", "missed", false), 0);
         }
         Connect::default().to(cluster.hub(1)).publish("state", "on", true);
         let mut app = APP.to(cluster.hub(2));
         assert_eq!([app.take(), app.take()], ["a missed"; 2]);
-        // It comes back with an old record of the session, which must not count.
         cluster.restart(0);
         cluster.wait_joined();
         let mut late = Connect::default().to(cluster.hub(0));

@@ -81,7 +81,8 @@ fn every_verb_and_alias_is_understood(encoding: Encoding) {
                     admin.ask("account delete root").ok();
                 }
                 "password" => assert_eq!(bob.ask("password something else").code(), "not-allowed"),
-                "retained" | "unretain" => {
+                "discard" => assert_eq!(hub.operator().ask("discard 1").code(), "bad-argument"),
+                "retained" | "unretain" | "sessions" => {
                     hub.operator().ask(&format!("{word} ops")).ok();
                 }
                 "import" => assert_eq!(bob.ask(word).code(), "bad-argument"),

@@ -1,14 +1,24 @@
 //! The MQTT state in the database: shared by servers, bounded, and manageable by admins.
 
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt};
+use hubbub_tests::postgres::Postgres;
 use hubbub_tests::prerequisite::Tmpfs;
-use hubbub_tests::{hub, hubbub, on_every_store, wait, Disk, Hub};
+use hubbub_tests::{hub, hubbub, on_every_store, wait, Cluster, Disk, Hub};
 
 on_every_store!(
     retained_messages_are_bytes_and_go_with_their_channel,
     expired_retained_messages_free_their_room,
+    acknowledged_messages_outlive_the_server_of_a_connected_session,
+    a_takeover_repeats_only_what_was_not_acknowledged,
+    a_new_subscription_gets_what_another_server_has_buffered,
+    an_absent_member_collects_as_soon_as_the_last_connected_one_leaves,
+    a_message_with_qos_2_writes_only_its_packet_id,
+    another_server_publishes_a_delayed_will_and_expires_the_session,
+    admins_list_and_discard_sessions,
 );
 
+const APP: Connect<'_> =
+    Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
 const REFUSED: u8 = 0x80;
 
 fn client(hub: &Hub) -> Mqtt {
@@ -56,6 +66,135 @@ fn expired_retained_messages_free_their_room(disk: &Disk) {
     assert!(sensor.publish("new", &payload, true) < REFUSED);
 }
 
+/// Starts two linked servers on one database.
+fn pair(disk: &Disk) -> Cluster {
+    let args = disk.store_args();
+    let cluster = Cluster::with(2, move |_, builder| builder.args(args.clone()));
+    cluster.wait_joined();
+    cluster
+}
+
+fn acknowledged_messages_outlive_the_server_of_a_connected_session(disk: &Disk) {
+    let mut cluster = pair(disk);
+    let mut app = APP.to(cluster.hub(0));
+    app.subscribe("a", 1);
+    assert_eq!(client(cluster.hub(0)).publish("a", "local", false), 0);
+    let mut remote = client(cluster.hub(1));
+    assert_eq!(remote.publish("a", "remote", false), 0);
+    assert_eq!([app.message().text, app.message().text], ["a local", "a remote"]);
+
+    cluster.kill(0);
+    assert_eq!(remote.publish("a", "later", false), 0);
+    let mut app = APP.to(cluster.hub(1));
+    assert_eq!([app.take(), app.take(), app.take()], ["a local", "a remote", "a later"]);
+    app.nothing_more();
+}
+
+fn a_takeover_repeats_only_what_was_not_acknowledged(disk: &Disk) {
+    let cluster = pair(disk);
+    let (mut first, mut sensor) = (APP.to(cluster.hub(0)), client(cluster.hub(1)));
+    first.subscribe("a", 1);
+    assert_eq!(["1", "2"].map(|n| sensor.publish("a", n, false)), [0; 2]);
+    assert_eq!(first.take(), "a 1");
+    let unanswered = first.message();
+    first.nothing_more();
+
+    let mut second = APP.to(cluster.hub(1));
+    assert_eq!(first.expect(0xe0)[0], 0x8e);
+    let again = second.message();
+    assert_eq!((&*again.text, again.flags, again.packet), ("a 2", 8 | 2, unanswered.packet));
+    second.nothing_more();
+}
+
+fn a_new_subscription_gets_what_another_server_has_buffered(disk: &Disk) {
+    let cluster = pair(disk);
+    let mut sensor = client(cluster.hub(0));
+    for state in ["on", "off"] {
+        sensor.socket.send(packet(0x31, &[&text("state"), &[0], state.as_bytes()]));
+        sensor.nothing_more();
+        let mut app = client(cluster.hub(1));
+        app.subscribe("state", 0);
+        assert_eq!(app.take(), format!("state {state}"));
+    }
+}
+
+fn an_absent_member_collects_as_soon_as_the_last_connected_one_leaves(disk: &Disk) {
+    let hub = disk.hub().start();
+    let (mut away, mut here, mut sender) = (APP.to(&hub), client(&hub), client(&hub));
+    assert_eq!([&mut away, &mut here].map(|member| member.subscribe("$share/g/jobs", 1)), [1, 1]);
+    away.leave();
+    sender.publish("jobs", "now", false);
+    assert_eq!(here.take(), "jobs now");
+    here.leave();
+    sender.publish("jobs", "later", false);
+
+    let mut away = APP.to(&hub);
+    assert_eq!(away.take(), "jobs later");
+    away.nothing_more();
+}
+
+fn a_message_with_qos_2_writes_only_its_packet_id(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut app = APP.to(&hub);
+    app.subscribe("in", 1);
+    let state = || disk.sql("SELECT version, (SELECT count(*) FROM mqtt_received) FROM mqtt_session");
+    let before = state();
+
+    app.socket.send(packet(0x34, &[&text("out"), &[0, 7, 0], b"x"]));
+    app.expect(0x50);
+    assert_eq!(state(), [before[0].replace("|0", "|1")]);
+    app.socket.send(packet(0x62, &[&[0, 7]]));
+    app.expect(0x70);
+    assert_eq!(state(), before);
+}
+
+fn another_server_publishes_a_delayed_will_and_expires_the_session(disk: &Disk) {
+    let mut cluster = pair(disk);
+    let mut reader = client(cluster.hub(1));
+    reader.subscribe("will", 0);
+    let _device = Connect { expiry_s: 2, will: Some(("will", 1)), ..APP }.to(cluster.hub(0));
+    cluster.terminate(0);
+
+    assert_eq!(reader.take(), "will gone");
+    let mut operator = cluster.hub(1).operator();
+    wait::until("the session to expire", || {
+        (operator.ask("sessions").json()["sessions"][0].is_null()).then_some(())
+    });
+    reader.nothing_more();
+}
+
+fn admins_list_and_discard_sessions(disk: &Disk) {
+    let hub = disk.hub().start();
+    let (mut app, mut operator) = (APP.to(&hub), hub.operator());
+    app.subscribe("a/#", 1);
+    assert_eq!(["a/1", "a/2"].map(|topic| client(&hub).publish(topic, "x", false)), [0; 2]);
+    operator.ask("delete a.1").ok();
+    let listed = operator.ask("sessions app").json()["sessions"][0].clone();
+    assert_eq!((&listed["subscriptions"], &listed["queued"]), (&1.into(), &1.into()));
+
+    hubbub(&hub, ["mqtt", "discard", listed["id"].as_str().unwrap(), "--token", &hub.token()]).ok();
+    app.socket.rest();
+    assert_eq!(disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM mqtt_usage)"), ["0"]);
+    assert!(!APP.to(&hub).was_there);
+}
+
+#[test]
+fn an_anonymous_reader_has_no_more_sessions_than_connections() {
+    let hub = Hub::with(["--user-connections", "3"]);
+    let mut operator = hub.operator();
+    for line in ["account add ann role=admin", "deny everyone >", "allow everyone status read"] {
+        operator.ask(line).ok();
+    }
+    let codes = ["a", "b", "c", "d", "a"].map(|id| {
+        let mut reader = Connect { id, ..APP }.to(&hub);
+        reader.socket.send([0xe0, 0]);
+        reader.socket.rest();
+        reader.code
+    });
+    assert_eq!(codes, [0, 0, 0, 0x97, 0]);
+    assert_eq!(Connect { token: &hub.token(), ..APP }.to(&hub).code, 0);
+}
+
 #[test]
 fn a_full_disk_refuses_acknowledgements_and_delivers_live() {
     let folder = tempfile::tempdir().unwrap();
@@ -73,4 +212,42 @@ fn a_full_disk_refuses_acknowledgements_and_delivers_live() {
 
     std::fs::remove_file(ballast).unwrap();
     wait::until("room on the disk", || (sensor.publish("state", "off", true) < REFUSED).then_some(()));
+}
+
+#[test]
+fn connected_sessions_get_messages_while_the_database_is_down() {
+    let Some(mut database) = Postgres::start(&[]) else { return };
+    let url = database.database();
+    let cluster = Cluster::with(2, move |_, builder| builder.args(["--store", &url]));
+    cluster.wait_joined();
+    let (mut app, mut away) = (APP.to(cluster.hub(0)), Connect { id: "away", ..APP }.to(cluster.hub(0)));
+    assert_eq!([app.subscribe("a", 1), away.subscribe("b", 1)], [1, 1]);
+    away.leave();
+    // This commits the end of the other connection, and brings both indexes up to date.
+    app.subscribe("c", 1);
+
+    database.kill();
+    for hub in cluster.hubs() {
+        let mut sensor = client(hub);
+        assert_eq!([sensor.publish("a", "x", false), sensor.publish("b", "x", false)], [0, REFUSED]);
+        assert_eq!(app.take(), "a x");
+    }
+    assert_eq!(client(cluster.hub(1)).subscribe("state", 0), 0);
+}
+
+#[test]
+fn without_a_shared_database_a_session_collects_from_other_servers() {
+    let cluster = Cluster::with(2, |_, builder| builder.live_only());
+    cluster.wait_joined();
+    let (mut app, mut sensor) = (APP.to(cluster.hub(0)), client(cluster.hub(1)));
+    app.subscribe("a", 1);
+    sensor.publish("a", "live", false);
+    assert_eq!(app.take(), "a live");
+    app.leave();
+    sensor.publish("a", "missed", false);
+
+    assert!(!APP.to(cluster.hub(1)).was_there);
+    let mut app = APP.to(cluster.hub(0));
+    assert_eq!(app.take(), "a missed");
+    app.nothing_more();
 }

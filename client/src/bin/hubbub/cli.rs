@@ -152,7 +152,9 @@ Examples:
         after_help = "\
 Examples:
   hubbub mqtt retained 'home.>'
-  hubbub mqtt unretain home.kitchen.temp"
+  hubbub mqtt unretain home.kitchen.temp
+  hubbub mqtt sessions
+  hubbub mqtt discard 17"
     )]
     Mqtt(mqtt::MqttCommand),
     /// Send all clients away, then stop the server

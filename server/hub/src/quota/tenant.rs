@@ -47,7 +47,7 @@ impl Tenant {
         !self.is_limited() || wanted <= capacity.div_ceil(2).min(capacity.saturating_sub(used))
     }
 
-    /// Parses the [`Display`](fmt::Display) form, which is stored with files and values.
+    /// Parses the [`Display`](fmt::Display) form, which is stored with what it is charged for.
     pub fn parse(text: &str) -> Option<Tenant> {
         let (tier, id) = text.split_at_checked(1)?;
         let tier = match tier {

@@ -44,6 +44,7 @@ const QUESTIONS: &[Op] = &[
     Op::Stats,
     Op::Access,
     Op::Retained,
+    Op::Sessions,
     Op::Topic,
     Op::Welcome,
 ];

@@ -7,14 +7,17 @@ use super::packet::{ensure, reason, Failure, CONNACK, CONNECT};
 use super::read::{self, check_topic, Connect, Message, Packet};
 use super::record::{Key, Will};
 use super::session::Link;
-use super::sessions::{Mqtt, Wish};
+use super::sessions::{Mqtt, Opened, Request};
 use super::write::{long_property, text_property, Wire};
 use crate::net::connection::{Input, Protocol};
-use crate::operations::{Caller, Check};
+use crate::operations::{Caller, Check, PendingCommand};
+use crate::rt;
 use crate::translate::TOPICS;
 use hubbub_hub::{Batch, Client, Farewell};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::limits::MAX_SESSION_EXPIRY_S;
+use hubbub_shared::refusal::Refusal;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,7 +34,14 @@ pub struct Connecting {
     since: Instant,
     /// A password that is being checked. The packet is read again afterwards.
     check: Option<Check>,
+    /// A stored session that is being opened. The packet is read again afterwards.
+    opening: Option<Opening>,
     next: Option<Box<dyn Protocol>>,
+}
+
+struct Opening {
+    key: Key,
+    result: Arc<Mutex<Option<Result<Opened, Refusal>>>>,
 }
 
 impl Connecting {
@@ -43,6 +53,7 @@ impl Connecting {
             wire: Wire { is_v5: false, is_socket },
             since: Instant::now(),
             check: None,
+            opening: None,
             next: None,
         }
     }
@@ -60,6 +71,11 @@ impl Connecting {
         let max = (server.limits_of(&caller).max_frame + MAX_WILL).min(server.hub.limits.max_frame);
         let read = read::read(bytes, self.wire.is_v5, max)?;
         let Some((Packet::Connect(connect), length)) = read else { return Ok(0) };
+        if let Some(opening) = &self.opening {
+            let Some(opened) = opening.result.lock().take() else { return Ok(0) };
+            self.accept(&connect, opened?, batch);
+            return Ok(length);
+        }
         client.begin_stream(format(self.wire));
         let has_method = connect.properties.has(AUTHENTICATION_METHOD);
         ensure(
@@ -78,49 +94,77 @@ impl Connecting {
             checked?;
         }
         server.let_in(&mut caller, connect.client_id, batch)?;
-        self.accept(&connect, caller, batch).map(|()| length)
+        let Some(opened) = self.open(&connect, &caller, batch)? else { return Ok(0) };
+        self.accept(&connect, opened, batch);
+        Ok(length)
     }
 
-    fn accept(&mut self, connect: &Connect<'_>, caller: Caller, batch: &mut Batch) -> Result<(), Failure> {
-        let (client, wire, number) = (&self.client, self.wire, |id| connect.properties.number(id));
-        let will = connect.will.as_ref().map(|will| self.will(will, &caller)).transpose()?;
+    /// Opens the client's session. Returns `None` if that waits for the database.
+    fn open(
+        &mut self,
+        connect: &Connect<'_>,
+        caller: &Caller,
+        batch: &mut Batch,
+    ) -> Result<Option<Opened>, Failure> {
+        let (client, number) = (self.client.clone(), |id| connect.properties.number(id));
+        let will = connect.will.as_ref().map(|will| self.will(will, caller)).transpose()?;
         if let Some(will) = &will {
             caller.spend(1, || will.draft.bytes(), batch.now)?;
         }
-        let wanted_s =
-            number(SESSION_EXPIRY).unwrap_or(if wire.is_v5 || connect.is_clean { 0 } else { u32::MAX });
-        let expiry_s = wanted_s.min(MAX_SESSION_EXPIRY_S);
-        let assigned = connect.client_id.is_empty().then(|| client.id.to_string());
-        let key = Key::new(&caller.principal().namespace(), assigned.as_deref().unwrap_or(connect.client_id));
+        let client_id = self.assigned_id(connect).unwrap_or_else(|| connect.client_id.to_owned());
+        let key = Key::new(&caller.principal().namespace(), &client_id);
+        let window = number(RECEIVE_MAXIMUM).unwrap_or(WINDOW).min(WINDOW) as usize;
+        let max_packet = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize);
+        let request = Request {
+            link: Link::new(&client, self.wire, window, max_packet),
+            client: client.clone(),
+            key,
+            client_id,
+            is_clean: connect.is_clean,
+            expiry_s: self.wanted_expiry_s(connect).min(MAX_SESSION_EXPIRY_S),
+            will,
+        };
+        if !self.mqtt.admit(&request, batch)? {
+            return Ok(Some(self.mqtt.open_clean(request, batch)));
+        }
 
+        let (mqtt, pending) = (self.mqtt.clone(), PendingCommand::new(&client));
+        let result = self.opening.insert(Opening { key, result: Arc::default() }).result.clone();
+        rt::spawn(async move {
+            let opened = mqtt.open_stored(request).await;
+            *result.lock() = Some(opened);
+            drop(pending);
+        });
+        Ok(None)
+    }
+
+    /// Sends the `CONNACK`, ahead of the session's first message.
+    fn accept(&mut self, connect: &Connect<'_>, opened: Opened, batch: &mut Batch) {
+        let (client, wire) = (&self.client, self.wire);
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_ALIASES];
         properties.extend(long_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_frame as u32));
-        properties.extend(assigned.iter().flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)));
-        if expiry_s < wanted_s {
-            properties.extend(long_property(SESSION_EXPIRY, expiry_s));
+        properties
+            .extend(self.assigned_id(connect).iter().flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)));
+        if self.wanted_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
+            properties.extend(long_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
-        let accept = |is_present: bool, batch: &mut Batch| {
-            let head = [u8::from(is_present), reason::SUCCESS];
-            batch.write(client, 0, |out| {
-                wire.push(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))
-            });
-        };
-        let window = number(RECEIVE_MAXIMUM).unwrap_or(WINDOW).min(WINDOW) as usize;
-        let link = Link::new(
-            client.clone(),
-            wire,
-            window,
-            number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize),
-        );
-        let session = self.mqtt.connect(
-            Wish { key, is_clean: connect.is_clean, expiry_s, will },
-            link,
-            accept,
-            batch,
-        )?;
+        let head = [u8::from(opened.is_resumed), reason::SUCCESS];
+        batch.write(client, 0, |out| {
+            wire.push(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))
+        });
+
+        let session = self.mqtt.begin(opened, batch);
         self.next =
             Some(Box::new(Connection::new(&self.mqtt, client, session, wire, connect, batch.now.instant)));
-        Ok(())
+    }
+
+    fn assigned_id(&self, connect: &Connect<'_>) -> Option<String> {
+        connect.client_id.is_empty().then(|| self.client.id.to_string())
+    }
+
+    fn wanted_expiry_s(&self, connect: &Connect<'_>) -> u32 {
+        let default = if self.wire.is_v5 || connect.is_clean { 0 } else { u32::MAX };
+        connect.properties.number(SESSION_EXPIRY).unwrap_or(default)
     }
 
     fn will(&self, will: &Message<'_>, caller: &Caller) -> Result<Box<Will>, Failure> {
@@ -156,11 +200,18 @@ impl Protocol for Connecting {
     }
 
     fn has_work(&self) -> bool {
-        self.check.is_some()
+        self.opening.as_ref().map_or(self.check.is_some(), |opening| opening.result.lock().is_some())
     }
 
     fn deadline(&self) -> Option<Instant> {
         Some(self.since + Duration::from_secs(self.mqtt.server.hub.limits.idle_timeout_s))
+    }
+
+    fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
+        if let Some(opening) = &self.opening {
+            self.mqtt.server.hub.close(&self.client, Farewell::Left(reason), batch);
+            self.mqtt.disconnect(opening.key, &self.client, batch);
+        }
     }
 
     fn on_deadline(&mut self, batch: &mut Batch) {

@@ -3,7 +3,10 @@
 
 mod publish;
 
+use super::buffer::Write;
 use super::filter::{Filter, KEEPS_RETAIN, NO_LOCAL};
+use super::hold::Hold;
+use super::index::filter_bytes;
 use super::packet::reason::*;
 use super::packet::*;
 use super::read::{self, Connect, Packet};
@@ -16,6 +19,7 @@ use crate::operations::{Caller, Run, Server};
 use hubbub_hub::{Batch, Client, Farewell, MAX_WORK};
 use hubbub_shared::limits::{MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
 use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::sessions::Change;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -47,10 +51,8 @@ pub struct Connection {
     answers: Vec<Answer>,
     /// Set while they wait until nothing is pending: how often packets may still be read meanwhile.
     reads_left: Option<u8>,
-    /// The count of changed values when a kept channel got a message. Sessions get that only after its commit.
-    changes_before_commit: Option<u64>,
-    /// Whether the record of its session must be stored.
-    has_changed: bool,
+    /// The changes of a persistent session that are not submitted yet.
+    changes: Vec<Change>,
     sends_long_units: bool,
     /// Whether it has sent `DISCONNECT`.
     has_left: bool,
@@ -101,11 +103,7 @@ impl Connection {
         connect: &Connect<'_>,
         now: Instant,
     ) -> Connection {
-        let scans: VecDeque<_> =
-            session.state.lock().record.filters.iter().cloned().filter_map(Scan::new).collect();
-        if !scans.is_empty() {
-            session.is_scanning.store(true, Ordering::Relaxed);
-        }
+        let scans: VecDeque<_> = session.state.lock().filters.iter().cloned().filter_map(Scan::new).collect();
         Connection {
             mqtt: mqtt.clone(),
             client: client.clone(),
@@ -120,8 +118,7 @@ impl Connection {
             next_scan: now,
             answers: Vec::new(),
             reads_left: None,
-            changes_before_commit: None,
-            has_changed: false,
+            changes: Vec::new(),
             sends_long_units: false,
             has_left: false,
         }
@@ -200,26 +197,24 @@ impl Connection {
             }
             Packet::Unsubscribe(packet, filters) => {
                 self.scans.retain(|scan| !filters.contains(&&*scan.filter.text));
-                self.has_changed = true;
                 let codes = filters.iter().map(|text| {
-                    if self.session.unsubscribe(text, batch) {
-                        SUCCESS
-                    } else {
-                        NO_SUBSCRIPTION
-                    }
+                    let number = self.session.unsubscribe(text, batch);
+                    number.inspect(|number| self.change(|| Change::Unsubscribe(*number)));
+                    number.map_or(NO_SUBSCRIPTION, |_| SUCCESS)
                 });
-                Answer::Filters(UNSUBACK, packet, codes.filter(|_| self.wire.is_v5).collect())
+                let codes: Box<[u8]> = codes.collect();
+                Answer::Filters(UNSUBACK, packet, if self.wire.is_v5 { codes } else { Box::default() })
             }
             Packet::Disconnect(code, expiry_s) => {
-                let record = &mut self.session.state.lock().record;
-                let expiry_s = expiry_s.unwrap_or(record.expiry_s).min(MAX_SESSION_EXPIRY_S);
+                let state = &mut self.session.state.lock();
+                let expiry_s = expiry_s.unwrap_or(state.expiry_s).min(MAX_SESSION_EXPIRY_S);
                 ensure(
-                    record.expiry_s > 0 || expiry_s == 0,
+                    state.expiry_s > 0 || expiry_s == 0,
                     PROTOCOL_ERROR,
                     "only CONNECT can make a session persistent",
                 )?;
-                record.will.take_if(|_| code == SUCCESS);
-                (record.expiry_s, self.has_left) = (expiry_s, true);
+                state.will.take_if(|_| code == SUCCESS);
+                (state.expiry_s, self.has_left) = (expiry_s, true);
                 return Ok(());
             }
         };
@@ -229,10 +224,19 @@ impl Connection {
 
     /// Returns the reason code.
     fn subscribe(&mut self, filter: Filter, batch: &mut Batch) -> u8 {
-        match self.session.subscribe(filter, batch) {
+        let admit = |new: &Filter| {
+            // The index does not have the earlier filters of this packet yet.
+            let unsaved = self.changes.iter().map(|change| match change {
+                Change::Subscribe(earlier) => filter_bytes(&earlier.filter),
+                _ => 0,
+            });
+            let bytes = || filter_bytes(&new.text) + unsaved.sum::<usize>();
+            self.session.fence.map_or(Ok(()), |_| self.mqtt.check_growth(self.client.tenant(), bytes()))
+        };
+        match self.session.subscribe(filter, admit, batch) {
             Ok(filter) => {
                 let qos = filter.qos();
-                self.has_changed = true;
+                self.change(|| Change::Subscribe((&filter).into()));
                 if filter.lacks_retained {
                     self.scans.retain(|scan| scan.filter.number != filter.number);
                     self.scans.extend(Scan::new(filter));
@@ -240,7 +244,7 @@ impl Connection {
                 qos
             }
             Err(refusal) => {
-                self.mqtt.log(&self.client, &refusal, batch);
+                self.mqtt.log(self.caller.name.as_str(), &refusal, batch);
                 match refusal.code {
                     _ if !self.wire.is_v5 => UNSPECIFIED,
                     Code::BadChannel => BAD_FILTER,
@@ -252,19 +256,28 @@ impl Connection {
 
     /// The next message with this packet id and QoS 2 is a new one.
     fn release(&mut self, packet: u16) {
-        self.has_changed |= self.session.state.lock().record.received.remove(&packet);
+        if self.session.state.lock().received.remove(&packet) {
+            self.change(|| Change::Release(packet));
+        }
+    }
+
+    /// Notes a change of the session, if that is persistent.
+    fn change(&mut self, change: impl FnOnce() -> Change) {
+        self.changes.extend(self.session.fence.map(|_| change()));
+    }
+
+    /// Submits the changes of the session. The answers wait until they are committed.
+    fn save(&mut self, batch: &Batch) {
+        if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
+            let (changes, hold) = (std::mem::take(&mut self.changes), Hold::new(&self.client));
+            self.session
+                .buffer
+                .push(Write::Change(self.session.key, fence, changes, Some(hold)), batch.now.instant);
+        }
     }
 
     /// Sends the answers, unless they must wait, and then retained messages.
     fn answer(&mut self, batch: &mut Batch) -> Result<(), Failure> {
-        let server = &self.mqtt.server;
-        if self
-            .changes_before_commit
-            .take_if(|_| !self.client.is_waiting())
-            .is_some_and(|before| before != server.hub.values.changes())
-        {
-            server.await_values(&self.client);
-        }
         self.reads_left = self.client.is_waiting().then(|| self.reads_left.unwrap_or(READS_AHEAD));
         if self.reads_left.is_some() {
             return Ok(());
@@ -288,6 +301,7 @@ impl Connection {
                 Answer::Pong => packets.extend([PINGRESP, 0]),
             }
         }
+        self.save(batch);
         if !packets.is_empty() {
             batch.write(&self.client, 0, |out| wire.push(out, |out| out.extend(packets)));
         }
@@ -305,7 +319,10 @@ impl Connection {
             {
                 self.scans = VecDeque::new();
                 self.session.end_scans();
-                self.session.save(batch);
+                if let Some(fence) = self.session.fence {
+                    let write = Write::Change(self.session.key, fence, vec![Change::RetainedSent], None);
+                    self.session.buffer.push(write, batch.now.instant);
+                }
             }
         }
         if !self.scans.is_empty() {
@@ -331,17 +348,9 @@ impl Connection {
         let mut messages = Messages { run: Run::new(input.received()), acks: Vec::new() };
         self.answer(batch)?;
         while self.reads_left != Some(0) {
-            let changes = server.hub.values.changes();
             let read = self.read(unread, &mut messages, &server, batch);
             let flushed = self.flush(&mut messages, &server, batch);
-            if std::mem::take(&mut self.has_changed) {
-                self.session.save(batch);
-            }
-            if changes != server.hub.values.changes()
-                && self.answers.iter().any(|answer| !matches!(answer, Answer::Pong))
-            {
-                server.await_values(&self.client);
-            }
+            self.save(batch);
             let has_stopped = flushed.and(self.answer(batch)).and(read)?;
             self.reads_left =
                 self.reads_left.map(|left| if has_stopped || self.has_left { 0 } else { left - 1 });
@@ -409,6 +418,6 @@ impl Protocol for Connection {
             Farewell::Left(if self.has_left { "closed by client" } else { reason }),
             batch,
         );
-        self.mqtt.disconnect(&self.session, &self.client, batch);
+        self.mqtt.disconnect(self.session.key, &self.client, batch);
     }
 }

@@ -4,7 +4,6 @@ use super::message::{Delivery, Terms};
 use crate::translate::{self, TOPICS};
 use hubbub_shared::names::{quote, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The option by which a client does not get its own messages.
@@ -13,10 +12,10 @@ pub const NO_LOCAL: u8 = 0x04;
 pub const KEEPS_RETAIN: u8 = 0x08;
 
 /// What the filter of a shared subscription begins with.
-pub const SHARE: &str = "$share/";
+const SHARE: &str = "$share/";
 
 /// One subscription.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Filter {
     /// As the client wrote it.
     pub text: Box<str>,

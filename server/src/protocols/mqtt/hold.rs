@@ -17,6 +17,11 @@ impl Hold {
         Hold { client: client.clone(), _pending: PendingCommand::new(client) }
     }
 
+    /// Returns the client.
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
     /// Turns the waiting acknowledgements of messages into refusals.
     pub fn fail(&self) {
         self.client.was_refused.store(true, Ordering::Release);

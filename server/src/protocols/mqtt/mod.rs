@@ -1,13 +1,15 @@
 //! MQTT 3.1, 3.1.1 and 5. Topics are channels, and shared subscriptions are groups. `docs/mqtt.md` says what clients see.
 //!
-//! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`], which may
-//! outlive the connection; [`sessions`] has all of those. Messages with QoS 0 are encoded once for all subscribers.
+//! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`].
+//! [`sessions`] stores those that outlive their connection. Messages with QoS 0 are encoded once for all subscribers.
 
 mod barrier;
+mod buffer;
 mod connect;
 mod connection;
 mod filter;
 mod hold;
+mod index;
 mod message;
 mod packet;
 mod queue;

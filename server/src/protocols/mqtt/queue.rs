@@ -1,46 +1,56 @@
 //! The messages with QoS 1 and 2 of one connection: those that are not acknowledged yet, and those that wait for that. Pure.
 
+use super::hold::Hold;
 use super::message::Delivery;
 use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
-use crate::translate::{self, Draft};
+use crate::translate::Draft;
 use hubbub_hub::Item;
 use hubbub_shared::message_id::MessageId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
 
 /// Memory of an entry beside its texts. A guess.
 const OVERHEAD: usize = 256;
 
+/// The id of a message and the number of a subscription.
+pub type EntryId = (MessageId, u64);
+
 /// A message for one subscription.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Entry {
-    /// The id of the message and the number of the subscription. Every server gives it the same.
-    pub id: (MessageId, u64),
+    /// Identifies it within its session.
+    pub id: EntryId,
     /// How it is sent.
     pub delivery: Delivery,
     /// Its channel and its content, as long as it may have to be sent.
     pub message: Option<Box<(String, Draft<'static>)>>,
     /// Whether the client has it, and only the last step of QoS 2 is left.
     pub is_released: bool,
-    /// Whether it is among the hub's values.
+    /// Whether it is in the session's durable queue, or on its way there.
     #[serde(skip)]
     pub is_stored: bool,
+    /// Whether the stored copy lacks its packet id or its release.
+    #[serde(skip)]
+    pub is_dirty: bool,
+    /// When it is stored, unless the client acknowledges it before.
+    #[serde(skip)]
+    pub store_at: Option<Instant>,
+    /// The publisher, who waits until it is acknowledged or stored.
+    #[serde(skip)]
+    pub hold: Option<Arc<Hold>>,
 }
 
 impl Entry {
     /// An entry without its message.
-    pub fn new(id: (MessageId, u64), delivery: Delivery) -> Entry {
-        Entry { id, delivery, message: None, is_released: false, is_stored: false }
+    pub fn new(id: EntryId, delivery: Delivery) -> Entry {
+        Entry { id, delivery, ..Entry::default() }
     }
 
     /// The same with a copy of its message.
     pub fn with(self, channel: &str, item: &Item<'_>) -> Entry {
-        let draft = Draft {
-            payload: translate::text(item.payload),
-            headers: item.headers.map(Into::into),
-            reply: item.reply.clone(),
-        };
-        Entry { message: Some(Box::new((channel.to_owned(), draft.into_owned()))), ..self }
+        Entry { message: Some(Box::new((channel.to_owned(), Draft::of(item)))), ..self }
     }
 
     /// Its size.
@@ -92,6 +102,14 @@ impl Queue {
     pub fn push(&mut self, entry: Entry) {
         self.bytes += entry.bytes();
         self.entries.push_back(entry);
+    }
+
+    /// Adds entries in front of the others. None may be in flight yet.
+    pub fn prepend(&mut self, entries: Vec<Entry>) {
+        for entry in entries.into_iter().rev() {
+            self.bytes += entry.bytes();
+            self.entries.push_front(entry);
+        }
     }
 
     /// Counts the next entry as sent, and gives it a packet id.

@@ -33,6 +33,11 @@ impl Usage {
         }
     }
 
+    /// Returns what a tenant holds.
+    pub fn held(&self, owner: Tenant) -> usize {
+        self.by_tenant.get(&owner).copied().unwrap_or_default()
+    }
+
     /// Checks that a tenant may hold `bytes` more.
     ///
     /// # Errors
@@ -41,8 +46,7 @@ impl Usage {
         if self.total + bytes > capacity || !memory::may_hold(bytes) {
             return Err(Refusal::new(Code::TooMany, format!("there is no room for more {what}")));
         }
-        let held = self.by_tenant.get(&owner).copied().unwrap_or_default();
-        if !owner.may_hold(held + bytes, self.total, capacity) {
+        if !owner.may_hold(self.held(owner) + bytes, self.total, capacity) {
             return Err(quota::exceeded(what));
         }
         Ok(())

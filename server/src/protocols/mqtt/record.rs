@@ -1,35 +1,24 @@
-//! What is stored of MQTT among the hub's values, and under which keys: sessions and their queues.
+//! The stored form of session keys, subscriptions, wills and queued messages. Pure.
 
 use super::filter::Filter;
+use super::message::Delivery;
+use super::queue::{Entry, EntryId};
 use crate::translate::Draft;
-use hubbub_hub::quota::{self, Tenant};
-use hubbub_hub::{memory, AccountId, Credential, Hub, Principal, Values};
-use hubbub_shared::limits::{MAX_SESSION_EXPIRY_S, MAX_SESSION_MESSAGES};
-use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_hub::Principal;
+use hubbub_store::repository::queue::{Job, NewJob};
+use hubbub_store::repository::sessions::Subscription;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::fmt;
+use std::net::IpAddr;
 
-/// The keys of all of it begin like this.
-pub const ALL: &str = "mqtt/";
-/// A session's key follows.
-pub const SESSIONS: &str = "mqtt/session/";
-/// A session's key and the id of an entry follow.
-pub const QUEUES: &str = "mqtt/queue/";
-
-/// How many percent of the room for values each may fill. Forgotten sessions must not keep out what is in use.
-const ROOM_OF_LONG_QUEUES: usize = 50;
-const ROOM_OF_QUEUES: usize = 75;
-/// A queue is long from so many bytes on. A guess.
-const LONG_QUEUE: usize = 64 << 10;
-
-/// Which session. Each account has its own client ids, so nobody can take over the session of another.
+/// Identifies a session. Each account has its own client ids, so nobody can take over the session of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Key(u128);
 
 impl Key {
-    /// The session of a client.
+    /// Derives the key of a client's session.
     pub fn new(account: &str, client_id: &str) -> Key {
         let hash = Sha256::new()
             .chain_update(account.to_ascii_lowercase())
@@ -38,73 +27,15 @@ impl Key {
         Key(hash.finalize().iter().fold(0, |key, byte| key << 8 | u128::from(*byte)))
     }
 
-    /// The session that the key of a value is about, if it has this prefix.
-    pub fn within(key: &str, prefix: &str) -> Option<Key> {
-        u128::from_str_radix(key.strip_prefix(prefix)?.get(..32)?, 16).ok().map(Key)
-    }
-
-    /// The key of its record, or the beginning of the keys of its queue.
-    pub fn below(self, prefix: &str) -> String {
-        format!("{prefix}{:032x}", self.0)
-    }
-
-    /// The key of an entry of its queue. They sort by time.
-    pub fn entry(self, (id, number): (MessageId, u64)) -> String {
-        format!("{}/{id}/{number}", self.below(QUEUES))
+    /// Parses the [`Display`](fmt::Display) form.
+    pub fn parse(text: &str) -> Option<Key> {
+        u128::from_str_radix(text, 16).ok().map(Key)
     }
 }
 
-/// A session, without its queue.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Record {
-    /// The name of its client.
-    pub name: Box<str>,
-    /// The principal of its last connection.
-    #[serde(alias = "login", deserialize_with = "principal")]
-    pub principal: Principal,
-    /// The server that collects its messages. While that is not there, all others do.
-    pub server: Box<str>,
-    /// When its last connection began, in milliseconds since 1970.
-    pub since_ms: i64,
-    /// When that ended.
-    pub left_ms: Option<i64>,
-    /// For how many seconds it outlives a connection.
-    pub expiry_s: u32,
-    /// Its subscriptions.
-    pub filters: Vec<Filter>,
-    /// The packet ids of the client's messages with QoS 2 that are published and not yet released.
-    pub received: BTreeSet<u16>,
-    /// What is published if the client does not come back.
-    pub will: Option<Box<Will>>,
-}
-
-/// Deserializes a principal, or the account name and token id of an older record.
-fn principal<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Principal, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum Stored {
-        Current(Principal),
-        Legacy(Option<String>, Option<String>),
-    }
-
-    Ok(match Stored::deserialize(deserializer)? {
-        Stored::Current(principal) => principal,
-        Stored::Legacy(None, None) => Principal::Anonymous,
-        Stored::Legacy(None, Some(_)) => Principal::Operator,
-        Stored::Legacy(Some(name), token) => {
-            let credential = token.map_or(Credential::Password(0), |id| Credential::Token(id.into()));
-            Principal::Account(AccountId { name: name.into(), serial: 0 }, credential)
-        }
-    })
-}
-
-impl Record {
-    /// When it ends, if its client is not here. If nobody has seen the client leave, it may be on a server out of reach.
-    pub fn ends_ms(&self, known_since_ms: i64) -> i64 {
-        match self.left_ms {
-            Some(left_ms) => left_ms + 1000 * i64::from(self.expiry_s),
-            None => known_since_ms + 1000 * i64::from(MAX_SESSION_EXPIRY_S),
-        }
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
     }
 }
 
@@ -121,41 +52,125 @@ pub struct Will {
     pub expiry_s: Option<u32>,
 }
 
-/// Serializes a struct for storage, charged to `owner`.
-pub fn to_text(value: &impl Serialize, owner: Tenant) -> String {
-    Values::tag(serde_json::to_string(value).expect("plain fields serialize to JSON"), owner)
+/// A will whose connection has ended, with what is needed to authorize it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PendingWill {
+    /// The will.
+    pub will: Box<Will>,
+    /// The name of its client.
+    pub name: String,
+    /// The principal of its client.
+    pub principal: Principal,
+    /// The address of its client.
+    pub ip: Option<IpAddr>,
+    /// The tenant that it is charged to if it is retained.
+    pub owner: String,
 }
 
-/// Refuses what would take more room than there is, or than the quota of `owner` allows.
-pub fn check_room(
-    values: &Values,
-    owner: Tenant,
-    key: &str,
-    bytes: usize,
-    percent: usize,
-) -> Result<(), Refusal> {
-    if !values.has_room(key, bytes, percent) || !memory::may_hold(bytes) {
-        return Err(Refusal::new(Code::TooMany, "there is no room for more retained messages and sessions"));
+impl From<&Filter> for Subscription {
+    fn from(filter: &Filter) -> Subscription {
+        Subscription {
+            number: filter.number,
+            filter: filter.text.to_string(),
+            options: filter.options.into(),
+            identifier: filter.id,
+            lacks_retained: filter.lacks_retained,
+        }
     }
-    if !values.is_within_quota(owner, key, bytes, percent) {
-        return Err(quota::exceeded("retained messages and sessions"));
-    }
-    Ok(())
 }
 
-/// Refuses to add a will or packet ids to a session whose owner is well over quota. The margin lets existing sessions
-/// work while the quota is merely used up.
-pub fn check_growth(values: &Values, owner: Tenant, bytes: usize) -> Result<(), Refusal> {
-    if !values.is_within_quota(owner, "", bytes, 125) {
-        return Err(quota::exceeded("retained messages and sessions"));
+impl From<Subscription> for Filter {
+    fn from(row: Subscription) -> Filter {
+        Filter {
+            text: row.filter.into(),
+            options: row.options as u8,
+            id: row.identifier,
+            number: row.number,
+            lacks_retained: row.lacks_retained,
+        }
     }
-    Ok(())
 }
 
-/// Whether a queue with so many messages and bytes may store one of this length.
-pub fn may_queue(hub: &Hub, owner: Tenant, (count, bytes): (usize, usize), length: usize) -> bool {
-    let percent = if bytes + length < LONG_QUEUE { ROOM_OF_QUEUES } else { ROOM_OF_LONG_QUEUES };
-    count < MAX_SESSION_MESSAGES
-        && bytes < hub.limits.max_queue
-        && check_room(&hub.values, owner, "", 1 + length, percent).is_ok()
+/// The metadata of a queued message's job.
+#[derive(Serialize, Deserialize)]
+struct Metadata<'a> {
+    delivery: Delivery,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_released: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    headers: Option<Cow<'a, str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reply: Option<Cow<'a, str>>,
+    /// The token of the connection that had the message in memory when it was stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token: Option<i64>,
+}
+
+/// A queued message, encoded for the durable queue.
+pub struct Encoded<'a> {
+    /// The key of its job.
+    pub key: String,
+    /// The metadata of its job.
+    pub metadata: String,
+    channel: Option<&'a str>,
+    payload: Cow<'a, [u8]>,
+}
+
+impl<'a> Encoded<'a> {
+    /// Encodes a message. Without content, it is one with QoS 2 that only waits for `PUBCOMP`.
+    pub fn new(
+        id: EntryId,
+        delivery: Delivery,
+        content: Option<(&'a str, &'a Draft<'a>, Cow<'a, [u8]>)>,
+        token: Option<i64>,
+    ) -> Encoded<'a> {
+        let draft = content.as_ref().map(|(_, draft, _)| *draft);
+        let metadata = Metadata {
+            delivery,
+            is_released: draft.is_none(),
+            headers: draft.and_then(|draft| draft.headers.as_deref()).map(Cow::Borrowed),
+            reply: draft.and_then(|draft| draft.reply.as_deref()).map(Cow::Borrowed),
+            token,
+        };
+        Encoded {
+            key: job_key(id),
+            metadata: serde_json::to_string(&metadata).expect("plain fields serialize to JSON"),
+            channel: content.as_ref().map(|(channel, ..)| *channel),
+            payload: content.map(|(.., payload)| payload).unwrap_or_default(),
+        }
+    }
+
+    /// Encodes an entry of the connection with this token.
+    pub fn of(entry: &'a Entry, token: Option<i64>) -> Encoded<'a> {
+        let content =
+            entry.message.as_deref().map(|(channel, draft)| (&**channel, draft, draft.stored_payload()));
+        Encoded::new(entry.id, entry.delivery, content, token)
+    }
+
+    /// Borrows it as a job.
+    pub fn job(&self) -> NewJob<'_> {
+        let Encoded { key, metadata, channel, payload } = self;
+        NewJob { key: Some(key), channel: *channel, metadata, payload, ..NewJob::default() }
+    }
+}
+
+/// Returns the key of an entry's job.
+pub fn job_key((message, subscription): EntryId) -> String {
+    format!("{message}/{subscription}")
+}
+
+/// Decodes a job, unless the connection with `token` has stored it itself.
+pub fn decode(job: Job, token: i64) -> Option<Entry> {
+    let stored: Metadata<'_> = serde_json::from_str(&job.metadata).ok()?;
+    if stored.token == Some(token) {
+        return None;
+    }
+    let (message, subscription) = job.key.as_deref()?.split_once('/')?;
+    let mut entry = Entry::new((message.parse().ok()?, subscription.parse().ok()?), stored.delivery);
+    (entry.is_released, entry.is_stored) = (stored.is_released, true);
+    if !stored.is_released {
+        let (headers, reply) = (stored.headers.map(Cow::into_owned), stored.reply.map(Cow::into_owned));
+        entry.message = Some(Box::new((job.channel?, Draft::from_stored(job.payload, headers, reply))));
+    }
+    Some(entry)
 }

@@ -1,33 +1,40 @@
-//! One session: its subscriptions, and the way of their messages. They go to its connection, or into the hub's values
-//! while it has none. [`super::sessions`] begins and ends it.
+//! The session of one connection: its subscriptions, and the messages on their way to it. [`super::sessions`] begins and
+//! ends it.
 //!
 //! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
 
-use super::filter::{has_dollar, Filter, Parsed, KEEPS_RETAIN, NO_LOCAL, SHARE};
+use super::buffer::{Buffer, Progress, Write};
+use super::filter::{has_dollar, Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
 use super::message::{self, Delivery, Terms};
 use super::packet::PUBREL;
-use super::queue::{Acked, Entry, Queue};
-use super::record::{check_room, may_queue, to_text, Key, Record, QUEUES, SESSIONS};
+use super::queue::{Acked, Entry, EntryId, Queue};
+use super::record::{Key, Will};
 use super::write::Wire;
 use crate::operations::{Caller, Server};
 use hubbub_hub::{memory, Batch, Client, Handler, Item, Login, Subscription, Take};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::limits::MAX_SESSION_MESSAGES;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::{is_dead, is_hubs_own};
 use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::sessions::Fence;
 use parking_lot::Mutex;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The work of storing or reading a value, beside its bytes, in the batch's unit. A guess at two microseconds.
+/// The work of copying or decoding a message, beside its bytes, in the batch's unit. A guess at two microseconds.
 pub const STORED: usize = 512;
-/// A connection remembers so many messages. Just after it has moved, the other server may store what also comes live. A guess.
-const REMEMBERED: usize = 256;
-/// For so long after it began, it remembers as many as a session stores.
-const MOVING: Duration = Duration::from_secs(3);
+/// How long the progress of a persistent session is buffered. The same as for the history of a non-durable channel.
+const WRITE_BEHIND: Duration = Duration::from_millis(200);
+/// How long a publisher waits for the subscriber's acknowledgement before the message is committed instead. A guess at a
+/// round trip in a local network.
+const ACK_WAIT: Duration = Duration::from_millis(2);
+
+/// Returns whether a channel is only for connected clients: the events of one server, or an inbox.
+pub fn is_live_only(channel: &str) -> bool {
+    is_hubs_own(channel) && !is_dead(channel)
+}
 
 /// A session.
 pub struct Session {
@@ -35,10 +42,12 @@ pub struct Session {
     pub key: Key,
     /// The server.
     pub server: Arc<Server>,
-    /// Who has its subscriptions: the connection, or a detached client if it is persistent.
-    pub subscriber: Arc<Client>,
-    /// Whether it is stored, and may outlive its connection.
-    pub is_persistent: bool,
+    /// Its connection.
+    pub client: Arc<Client>,
+    /// The right to change the stored session, if it is persistent.
+    pub fence: Option<Fence>,
+    /// Where its changes go.
+    pub buffer: Arc<Buffer>,
     /// Whether some subscription still lacks retained messages.
     pub is_scanning: AtomicBool,
     /// What changes.
@@ -48,19 +57,19 @@ pub struct Session {
 /// The state of a session.
 #[derive(Default)]
 pub struct State {
-    /// What is stored of it.
-    pub record: Record,
-    /// Its connection.
+    /// The sending side of its connection, until that ends.
     pub link: Option<Link>,
-    /// How many messages and bytes are stored for it while it has none. Counted when the first one comes.
-    pub stored: Option<(usize, usize)>,
-    /// Set when another server has taken it over: until when this one still collects.
-    pub lingers_until: Option<Instant>,
-    /// Whether the log has said that its queue is full.
-    pub has_warned: bool,
+    /// Its subscriptions, in the order of their numbers.
+    pub filters: Vec<Filter>,
+    /// The packet ids of the client's messages with QoS 2 that are published and not yet released.
+    pub received: BTreeSet<u16>,
+    /// For how many seconds it outlives the connection.
+    pub expiry_s: u32,
+    /// What is published if the connection breaks.
+    pub will: Option<Box<Will>>,
     /// The retained messages that other servers have replaced during a scan, by subscription number and channel. The cache
     /// may lag behind these live messages.
-    superseded: HashSet<(u64, Box<str>)>,
+    pub superseded: HashSet<(u64, Box<str>)>,
 }
 
 impl State {
@@ -69,19 +78,16 @@ impl State {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
     }
 
-    /// Logs that messages are dropped, once each time that the client is away.
-    pub fn warn(&mut self) {
-        if !std::mem::replace(&mut self.has_warned, true) {
-            log::warn!(client = &*self.record.name; "the queue of an MQTT session is full; new messages are dropped");
-        }
+    /// Returns whether a stored subscription still exists.
+    pub fn has_filter(&self, stored: &Filter) -> bool {
+        let found = self.filters.binary_search_by_key(&stored.number, |filter| filter.number);
+        found.is_ok_and(|at| self.filters[at].text == stored.text)
     }
 }
 
-/// The connection of a session.
+/// The sending side of a connection.
 pub struct Link {
-    /// The client.
-    pub client: Arc<Client>,
-    /// Its login, because the lock of a client must not be taken inside that of a session.
+    /// The client's login, because the lock of a client must not be taken inside that of a session.
     login: Option<Arc<Login>>,
     wire: Wire,
     /// How many messages may be in flight.
@@ -89,74 +95,55 @@ pub struct Link {
     /// The client accepts no longer packets.
     max_packet: usize,
     queue: Queue,
-    last_ids: VecDeque<(MessageId, u64)>,
-    known_ids: HashSet<(MessageId, u64), foldhash::fast::RandomState>,
+    /// The position up to which the stored queue is loaded. `None` until its backlog is, and nothing is sent before.
+    pub cursor: Option<i64>,
+    /// Stored entries that are delivered.
+    delivered: Vec<EntryId>,
+    /// When its progress is saved next.
+    save_at: Option<Instant>,
 }
 
 impl Link {
-    /// A new connection.
-    pub fn new(client: Arc<Client>, wire: Wire, window: usize, max_packet: usize) -> Link {
+    /// Creates the link of a new connection.
+    pub fn new(client: &Client, wire: Wire, window: usize, max_packet: usize) -> Link {
         Link {
             login: client.login(),
-            client,
             wire,
             window,
             max_packet,
             queue: Queue::default(),
-            last_ids: VecDeque::new(),
-            known_ids: HashSet::default(),
+            cursor: None,
+            delivered: Vec::new(),
+            save_at: None,
         }
     }
 
-    /// Whether another message may be in flight. Each acknowledgement is a reason to ask again.
-    fn may_send(&self) -> bool {
-        self.queue.sent() == 0 || self.queue.sent() < self.window && !self.client.outbox.is_filling()
-    }
-
-    fn is_new(&mut self, id: (MessageId, u64), batch: &Batch) -> bool {
-        let most = if batch.now.since(self.client.connected) < MOVING {
-            2 * MAX_SESSION_MESSAGES
-        } else {
-            REMEMBERED
-        };
-        for old in self.last_ids.drain(..self.last_ids.len().saturating_sub(most)) {
-            self.known_ids.remove(&old);
-        }
-        self.last_ids.shrink_to(2 * most);
-        self.known_ids.shrink_to(2 * most);
-        let is_new = self.known_ids.insert(id);
-        self.last_ids.extend(is_new.then_some(id));
-        is_new
-    }
-}
-
-/// Writes a message. Returns false if it is longer than the client accepts: it is left out then.
-fn write(
-    to: (&Arc<Client>, Wire, usize),
-    delivery: Delivery,
-    channel: &str,
-    item: &Item<'_>,
-    batch: &mut Batch,
-) -> bool {
-    let ((client, wire, max_packet), mut fits) = (to, true);
-    batch.write(client, 1, |out| {
-        wire.push(out, |out| {
-            let start = out.len();
-            delivery.push(channel, item, wire, out);
-            fits = out.len() - start <= max_packet;
-            if !fits {
-                out.truncate(start);
+    /// Takes the changes that the stored queue lacks. New entries are included only if `adds`.
+    pub fn take_progress(&mut self, adds: bool) -> Progress {
+        let mut progress = Progress { remove: std::mem::take(&mut self.delivered), ..Progress::default() };
+        for entry in self.queue.entries() {
+            if !entry.is_stored && adds {
+                progress.holds.extend(entry.hold.take());
+                (entry.is_stored, entry.is_dirty, entry.store_at) = (true, false, None);
+                progress.add.push(entry.clone());
+            } else if entry.is_stored && std::mem::take(&mut entry.is_dirty) {
+                progress.update.push(entry.clone());
             }
-        })
-    });
-    fits
+        }
+        progress
+    }
 }
 
 impl Session {
-    /// Adds a subscription, or replaces the one with the same text. Returns it as it is stored.
-    pub fn subscribe(self: &Arc<Self>, mut filter: Filter, batch: &mut Batch) -> Result<Filter, Refusal> {
-        let (state, hub) = (self.state.lock(), &self.server.hub);
-        let filters = &state.record.filters;
+    /// Adds a subscription, or replaces the one with the same text. `admit` is asked for a new one.
+    pub fn subscribe(
+        self: &Arc<Self>,
+        mut filter: Filter,
+        admit: impl FnOnce(&Filter) -> Result<(), Refusal>,
+        batch: &mut Batch,
+    ) -> Result<Filter, Refusal> {
+        let (mut state, hub) = (self.state.lock(), &self.server.hub);
+        let filters = &state.filters;
         let known = filters.iter().find(|known| known.text == filter.text).map(|known| known.number);
         filter.number = known.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
         filter.lacks_retained = filter.wants_retained(known.is_none());
@@ -164,14 +151,16 @@ impl Session {
             let message = format!("a client may have at most {} subscriptions", hub.limits.max_subscriptions);
             return Err(Refusal::new(Code::TooMany, message));
         }
+        state.superseded.retain(|(number, _)| *number != filter.number);
         drop(state);
-        if self.is_persistent && known.is_none() {
-            check_room(&hub.values, self.subscriber.tenant(), "", filter.text.len(), 100)?;
+
+        if known.is_none() {
+            admit(&filter)?;
         }
-        self.is_scanning.fetch_or(filter.lacks_retained, Ordering::Relaxed);
-        self.state.lock().superseded.retain(|(number, _)| *number != filter.number);
-        self.route(&filter, batch)?;
-        let filters = &mut self.state.lock().record.filters;
+        let was_scanning = self.is_scanning.fetch_or(filter.lacks_retained, Ordering::Relaxed);
+        self.route(&filter, batch)
+            .inspect_err(|_| self.is_scanning.store(was_scanning, Ordering::Relaxed))?;
+        let filters = &mut self.state.lock().filters;
         match filters.iter_mut().find(|known| known.number == filter.number) {
             Some(known) => *known = filter.clone(),
             None => {
@@ -182,48 +171,24 @@ impl Session {
         Ok(filter)
     }
 
-    /// Subscribes again to all filters. Those that are refused now get no messages.
+    /// Subscribes to the filters of a resumed session. Those that are refused now get no messages.
     pub fn route_all(self: &Arc<Self>, batch: &mut Batch) {
-        let filters = self.state.lock().record.filters.clone();
+        let filters = self.state.lock().filters.clone();
+        self.is_scanning.store(filters.iter().any(|filter| filter.lacks_retained), Ordering::Relaxed);
         for filter in &filters {
-            if self.route(filter, batch).is_err() {
-                self.server.hub.channels.unsubscribe_number(&self.subscriber, filter.number);
-            }
-        }
-        self.server.enforce_subscriptions(&self.subscriber, batch);
-    }
-
-    /// While its client is away, a session takes the messages of a group only if that has no other member.
-    pub fn mind_groups(self: &Arc<Self>, batch: &mut Batch) {
-        let is_shared = |filter: &&Filter| filter.text.starts_with(SHARE);
-        let shared: Vec<Filter> =
-            self.state.lock().record.filters.iter().filter(is_shared).cloned().collect();
-        if shared.is_empty() {
-            return;
-        }
-        let (channels, own) = (&self.server.hub.channels, self.subscriber.subscriptions());
-        for filter in shared {
-            let Ok(Parsed { group: Some(group), pattern, .. }) = filter.parse() else { continue };
-            let group = self.server.queue_group(&self.subscriber, &pattern, &group);
-            let is_in = own.iter().any(|own| own.number == filter.number);
-            batch.worked(STORED + own.len());
-            match (is_in, filter.qos() > 0 && channels.members(&pattern, &group) == u32::from(is_in)) {
-                (true, false) => channels.unsubscribe_number(&self.subscriber, filter.number),
-                (false, true) => drop(self.route(&filter, batch)),
-                _ => {}
-            }
+            let _ = self.route(filter, batch);
         }
     }
 
     fn route(self: &Arc<Self>, filter: &Filter, batch: &mut Batch) -> Result<(), Refusal> {
         let parsed = filter.parse()?;
         let takes_all = self.state.lock().link.as_ref().is_some_and(|link| link.max_packet == usize::MAX);
-        let is_shared = filter.qos() == 0 && takes_all && !self.is_persistent;
         let route = Route {
             session: self.clone(),
             filter: filter.clone(),
             begins_wild: parsed.begins_wild(),
-            is_shared,
+            is_shared: filter.qos() == 0 && takes_all,
+            is_indexed: self.fence.is_some() && parsed.group.is_none(),
         };
         let Parsed { group, pattern, parent } = parsed;
         let first = Subscription {
@@ -233,49 +198,34 @@ impl Session {
             ..Subscription::to(pattern)
         };
         // A rule for `a.>` is enough for `a/#`.
-        let may = |new: &Subscription| {
-            self.server.may_subscribe(&self.subscriber, std::slice::from_ref(new)).is_ok()
-        };
+        let may =
+            |new: &Subscription| self.server.may_subscribe(&self.client, std::slice::from_ref(new)).is_ok();
         let second = parent.map(|pattern| Subscription { pattern, ..first.clone() }).filter(may);
-        self.server.subscribe(&self.subscriber, &[first].into_iter().chain(second).collect::<Vec<_>>(), batch)
+        self.server.subscribe(&self.client, &[first].into_iter().chain(second).collect::<Vec<_>>(), batch)
     }
 
-    /// Ends a subscription. Returns whether there was one.
-    pub fn unsubscribe(&self, text: &str, batch: &mut Batch) -> bool {
+    /// Ends a subscription, and returns its number.
+    pub fn unsubscribe(&self, text: &str, batch: &mut Batch) -> Option<u64> {
         let mut state = self.state.lock();
-        batch.worked(state.record.filters.len());
-        let Some(at) = state.record.filters.iter().position(|known| *known.text == *text) else {
-            return false;
-        };
-        let number = state.record.filters.remove(at).number;
+        batch.worked(state.filters.len());
+        let at = state.filters.iter().position(|known| *known.text == *text)?;
+        let number = state.filters.remove(at).number;
         drop(state);
-        self.server.hub.channels.unsubscribe_number(&self.subscriber, number);
-        true
+        self.server.hub.channels.unsubscribe_number(&self.client, number);
+        Some(number)
     }
 
     /// Records that all subscriptions have had their retained messages.
     pub fn end_scans(&self) {
         let mut state = self.state.lock();
-        state.record.filters.iter_mut().for_each(|filter| filter.lacks_retained = false);
+        state.filters.iter_mut().for_each(|filter| filter.lacks_retained = false);
         state.superseded = HashSet::new();
         self.is_scanning.store(false, Ordering::Relaxed);
     }
 
     /// Whether the client may read a channel now.
     pub fn may_read(&self, channel: &str) -> bool {
-        Caller::new(self.subscriber.clone())
-            .may(Right::Read, Kind::Channel, channel, &self.server.access)
-            .is_ok()
-    }
-
-    /// Stores the record. It counts as of the start of its connection, so a later connection on another server wins.
-    pub fn save(&self, batch: &mut Batch) {
-        if self.is_persistent {
-            let record = &self.state.lock().record;
-            let text = to_text(record, self.subscriber.tenant());
-            batch.worked(STORED + text.len());
-            self.server.hub.values.set(&self.key.below(SESSIONS), Some(&text), record.since_ms);
-        }
+        Caller::new(self.client.clone()).may(Right::Read, Kind::Channel, channel, &self.server.access).is_ok()
     }
 
     /// Whether messages wait for acknowledgements of earlier ones.
@@ -285,93 +235,124 @@ impl Session {
         self.state.lock().link.as_ref().is_some_and(|link| is_filling(&link.queue))
     }
 
-    /// Sends a message, queues it, or stores it.
+    /// Sends a message, or queues it to the connection.
     pub fn deliver(
         &self,
         state: &mut State,
-        entry: Entry,
+        mut entry: Entry,
         channel: &str,
         item: &Item<'_>,
         batch: &mut Batch,
     ) {
-        let Some(link) = &mut state.link else {
-            if entry.delivery.qos > 0 && self.is_persistent {
-                self.collect(state, entry, channel, item, batch);
-            }
-            return;
-        };
-        let to = (&link.client, link.wire, link.max_packet);
+        let Some(link) = &mut state.link else { return };
+        let to = (link.wire, link.max_packet);
         if entry.delivery.qos == 0 {
-            write(to, entry.delivery, channel, item, batch);
-        } else if !self.is_persistent && !link.queue.has_waiting() && link.may_send() {
+            self.write(to, entry.delivery, channel, item, batch);
+            return;
+        }
+        if self.fence.is_none() && !link.queue.has_waiting() && self.may_send(link) {
             // It is never sent again, so it needs no copy.
             link.queue.push(entry);
-            if link.queue.send().is_some_and(|sent| !write(to, sent.delivery, channel, item, batch)) {
+            if link.queue.send().is_some_and(|sent| !self.write(to, sent.delivery, channel, item, batch)) {
                 link.queue.take_back();
             }
-        } else if !self.is_persistent || link.is_new(entry.id, batch) {
-            // A full queue of an earlier time must leave room for what comes while it is sent.
-            let (bytes, max) = (link.queue.bytes(), self.server.hub.limits.max_queue);
-            if bytes > 2 * max || !memory::may_hold(bytes) {
-                batch.pushed(&link.client, link.client.outbox.overflow());
-                return;
-            }
-            batch.pressed |= bytes > max / 2;
-            batch.worked(STORED / 4 + item.payload.raw().len());
-            link.queue.push(entry.with(channel, item));
-            self.send(link, batch);
+            return;
         }
+
+        // A full queue of an earlier time must leave room for what comes while it is sent.
+        let (bytes, max) = (link.queue.bytes(), self.server.hub.limits.max_queue);
+        if bytes > 2 * max || !memory::may_hold(bytes) {
+            batch.pushed(&self.client, self.client.outbox.overflow());
+            return;
+        }
+        batch.pressed |= bytes > max / 2;
+        batch.worked(STORED / 4 + item.payload.raw().len());
+        if self.fence.is_some() {
+            let at = batch.now.instant + if entry.hold.is_some() { ACK_WAIT } else { WRITE_BEHIND };
+            entry.store_at = Some(at);
+            self.save_by(link, at);
+        }
+        link.queue.push(entry.with(channel, item));
+        self.send(link, batch);
     }
 
-    /// Stores a message for a client that is away. If there is no room, the new one is dropped.
-    fn collect(&self, state: &mut State, entry: Entry, channel: &str, item: &Item<'_>, batch: &mut Batch) {
-        let hub = &self.server.hub;
-        let (count, bytes) = state.stored.get_or_insert_with(|| {
-            let all = hub.values.all(&self.key.below(QUEUES));
-            (all.len(), all.iter().map(|(_, text)| text.len()).sum())
-        });
-        let owner = self.subscriber.tenant();
-        if may_queue(hub, owner, (*count, *bytes), item.payload.raw().len()) {
-            let (key, text) = (self.key.entry(entry.id), to_text(&entry.with(channel, item), owner));
-            (*count, *bytes) = (*count + 1, *bytes + text.len());
-            batch.worked(STORED + text.len());
-            hub.values.add(&key, &text);
+    /// Queues the stored entries up to `position`, and starts to send if they are the first.
+    pub fn load(&self, mut entries: Vec<Entry>, position: i64, batch: &mut Batch) {
+        let Some(link) = &mut self.state.lock().link else { return };
+        batch.worked(STORED / 16 * entries.len());
+        if link.cursor.replace(position).is_none() {
+            // What an earlier connection had in flight is repeated first (MQTT 5.0, section 4.4).
+            entries.sort_by_key(|entry| entry.delivery.packet == 0);
+            link.queue.prepend(entries);
         } else {
-            state.warn();
-        }
-    }
-
-    /// Queues stored entries to the connection, those first that an earlier one had in flight.
-    pub fn load<'a>(&self, link: &mut Link, texts: impl Iterator<Item = &'a str>, batch: &mut Batch) {
-        let texts = texts.inspect(|text| batch.worked(STORED + text.len()));
-        let mut entries: Vec<Entry> = texts.filter_map(|text| serde_json::from_str(text).ok()).collect();
-        entries.sort_by_key(|entry| entry.delivery.packet == 0);
-        for entry in entries {
-            let entry = Entry { is_stored: true, ..entry };
-            let login = &link.login;
-            let may_read = |(channel, _): &(String, _)| {
-                self.server.access.may_see(login.as_deref(), Kind::Channel, channel)
-            };
-            if entry.message.as_deref().is_none_or(may_read) && link.is_new(entry.id, batch) {
-                link.queue.push(entry);
-                continue;
-            }
-            match link.queue.entries().find(|known| known.id == entry.id) {
-                Some(known) => known.is_stored = true,
-                None => self.forget(&entry, batch),
-            }
+            entries.into_iter().for_each(|entry| link.queue.push(entry));
         }
         self.send(link, batch);
     }
 
+    /// Takes an acknowledgement of the client.
+    pub fn ack(&self, kind: u8, packet: u16, code: u8, batch: &mut Batch) {
+        let Some(link) = &mut self.state.lock().link else { return };
+        match link.queue.ack(kind, packet, code) {
+            Some(Acked::Done(entry)) => self.forget(link, &entry, batch),
+            Some(Acked::Released(entry)) => {
+                (entry.hold, entry.is_dirty) = (None, true);
+                self.save_by(link, batch.now.instant + WRITE_BEHIND);
+            }
+            None => {}
+        }
+        self.send(link, batch);
+    }
+
+    /// Passes the progress that is due to the buffer. Most messages are acknowledged before, and never written.
+    ///
+    /// While the database `is_failing`, messages stay in memory, and their publishers stop waiting.
+    pub fn save(&self, is_failing: bool, batch: &mut Batch) {
+        let (now, mut state) = (batch.now.instant, self.state.lock());
+        let (Some(link), Some(fence)) = (&mut state.link, self.fence) else { return };
+        if link.save_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        batch.worked(STORED + link.queue.entries().count());
+        if is_failing {
+            for entry in link.queue.entries() {
+                entry.hold = None;
+            }
+            return self.save_by(link, now + WRITE_BEHIND);
+        }
+
+        let next = link.queue.entries().filter_map(|entry| entry.store_at).min();
+        let progress = link.take_progress(next.is_some_and(|at| at <= now));
+        if !progress.is_empty() {
+            batch.worked(progress.add.iter().map(Entry::bytes).sum());
+            self.buffer.push(Write::Progress(fence, progress), now);
+        }
+        if let Some(next) = next.filter(|at| *at > now) {
+            self.save_by(link, next);
+        }
+    }
+
+    fn save_by(&self, link: &mut Link, at: Instant) {
+        if self.fence.is_some() && link.save_at.is_none_or(|planned| at < planned) {
+            link.save_at = Some(at);
+            self.buffer.schedule(self.key, at);
+        }
+    }
+
+    /// Whether another message may be in flight. Each acknowledgement is a reason to ask again.
+    fn may_send(&self, link: &Link) -> bool {
+        let sent = link.queue.sent();
+        link.cursor.is_some() && (sent == 0 || sent < link.window && !self.client.outbox.is_filling())
+    }
+
     /// Sends what waits, as far as the client takes it.
     fn send(&self, link: &mut Link, batch: &mut Batch) {
-        while link.queue.has_waiting() && link.may_send() {
-            let (client, wire) = (&link.client, link.wire);
+        while link.queue.has_waiting() && self.may_send(link) {
+            let wire = link.wire;
             let Some(entry) = link.queue.send() else { return };
             let delivery = entry.delivery;
             let Some((channel, draft)) = entry.message.as_deref() else {
-                batch.write(client, 0, |out| {
+                batch.write(&self.client, 0, |out| {
                     wire.push(out, |out| wire.push_ack(PUBREL, delivery.packet, 0, out))
                 });
                 continue;
@@ -379,58 +360,49 @@ impl Session {
             let is_due =
                 delivery.is_repeated || Terms::of(draft.headers.as_deref()).expires_ms > batch.now.unix_ms;
             // The right may have been revoked since the message was queued. An inbox depends on no rule.
-            let may_read = channel.starts_with("$inbox.")
+            let may_read = channel.starts_with("$inbox.") && !entry.is_stored
                 || self.server.access.may_see(link.login.as_deref(), Kind::Channel, channel);
             if !is_due
                 || !may_read
-                || !write((client, wire, link.max_packet), delivery, channel, &draft.item(), batch)
+                || !self.write((wire, link.max_packet), delivery, channel, &draft.item(), batch)
             {
-                link.queue.take_back().inspect(|entry| self.forget(entry, batch));
-            } else if entry.is_stored && !delivery.is_repeated {
-                self.store(entry, batch);
-            }
-        }
-    }
-
-    /// Takes an acknowledgement of the client.
-    pub fn ack(&self, kind: u8, packet: u16, code: u8, batch: &mut Batch) {
-        let Some(link) = &mut self.state.lock().link else { return };
-        match link.queue.ack(kind, packet, code) {
-            Some(Acked::Done(entry)) => self.forget(&entry, batch),
-            Some(Acked::Released(entry)) if entry.is_stored => self.store(entry, batch),
-            _ => {}
-        }
-        self.send(link, batch);
-    }
-
-    /// Stores what the client has not acknowledged. Most messages are acknowledged before this is called.
-    /// Returns whether there was room for all.
-    pub fn store_queue(&self, link: &mut Link, batch: &mut Batch) -> bool {
-        let mut bytes = 0;
-        for (count, entry) in link.queue.entries().enumerate() {
-            if !entry.is_stored {
-                if !may_queue(&self.server.hub, self.subscriber.tenant(), (count, bytes), entry.bytes()) {
-                    return false;
+                if let Some(entry) = link.queue.take_back() {
+                    self.forget(link, &entry, batch);
                 }
-                self.store(entry, batch);
+            } else if entry.is_stored && !delivery.is_repeated {
+                entry.is_dirty = true;
+                self.save_by(link, batch.now.instant + WRITE_BEHIND);
             }
-            bytes += entry.bytes();
         }
-        true
     }
 
-    fn store(&self, entry: &mut Entry, batch: &mut Batch) {
-        let text = to_text(entry, self.subscriber.tenant());
-        batch.worked(STORED + text.len());
-        // Without a time, so that it loses if another server has delivered it meanwhile.
-        self.server.hub.values.set(&self.key.entry(entry.id), Some(&text), 1);
-        entry.is_stored = true;
+    /// Writes a message. Returns false if it is longer than the client accepts: it is left out then.
+    fn write(
+        &self,
+        (wire, max_packet): (Wire, usize),
+        delivery: Delivery,
+        channel: &str,
+        item: &Item<'_>,
+        batch: &mut Batch,
+    ) -> bool {
+        let mut fits = true;
+        batch.write(&self.client, 1, |out| {
+            wire.push(out, |out| {
+                let start = out.len();
+                delivery.push(channel, item, wire, out);
+                fits = out.len() - start <= max_packet;
+                if !fits {
+                    out.truncate(start);
+                }
+            })
+        });
+        fits
     }
 
-    fn forget(&self, entry: &Entry, batch: &mut Batch) {
+    fn forget(&self, link: &mut Link, entry: &Entry, batch: &Batch) {
         if entry.is_stored {
-            batch.worked(STORED);
-            self.server.hub.values.set(&self.key.entry(entry.id), None, batch.now.unix_ms);
+            link.delivered.push(entry.id);
+            self.save_by(link, batch.now.instant + WRITE_BEHIND);
         }
     }
 }
@@ -442,6 +414,8 @@ struct Route {
     begins_wild: bool,
     /// Whether the client gets the same bytes as others, and the session has nothing to do.
     is_shared: bool,
+    /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
+    is_indexed: bool,
 }
 
 impl Handler for Route {
@@ -452,25 +426,27 @@ impl Handler for Route {
         batch: &mut Batch,
     ) -> Take {
         let (Route { session, filter, .. }, mut messages) = (self, messages.peekable());
-        let is_own =
-            || session.state.lock().link.as_ref().is_some_and(|link| Some(link.client.key) == publisher);
-        if filter.has(NO_LOCAL) && is_own()
+        if filter.has(NO_LOCAL) && publisher == Some(session.client.key)
             || self.begins_wild && messages.peek().is_some_and(|first| has_dollar(first.channel))
         {
             return Take::First(0, 0);
         }
-        let may_supersede = filter.lacks_retained && session.is_scanning.load(Ordering::Relaxed);
+        let may_supersede =
+            filter.lacks_retained && publisher.is_none() && session.is_scanning.load(Ordering::Relaxed);
         if self.is_shared && !may_supersede {
             return Take::First(messages.len(), message::shared_number(filter.id, filter.has(KEEPS_RETAIN)));
         }
+
         let mut state = session.state.lock();
         for one in messages {
             let terms = Terms::of(one.headers);
-            if may_supersede && terms.retain && publisher.is_none() && state.link.is_some() {
+            if may_supersede && terms.retain {
                 state.superseded.insert((filter.number, one.channel.into()));
             }
             let entry = Entry::new((one.id.unwrap_or_default(), filter.number), filter.delivery(&terms));
-            session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);
+            if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(one.channel) {
+                session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);
+            }
         }
         Take::Queued
     }

@@ -1,208 +1,349 @@
-//! All sessions of a server: who takes over which, when they end, and their wills.
+//! The sessions of a server: how connections begin, take over and end them.
 //!
-//! Every server has the records and queues of all persistent sessions, so a client may come back to any. The server that
-//! had its last connection collects its messages. While that one is gone, all others do, under the same keys.
+//! The database has all persistent sessions, and every server has an index of their subscriptions. The server that accepts a
+//! message passes it to each matching session on exactly one path: to its connection if that is here, or else to its durable
+//! queue, which the server with the connection follows. So a session needs no server while its client is away.
 
-use super::message::{self, format, Terms};
-use super::record::{self, check_room, Key, Record, Will, ALL, QUEUES, SESSIONS};
+mod commit;
+mod dispatch;
+mod sync;
+mod timers;
+
+use super::barrier::Barrier;
+use super::buffer::{Buffer, Write};
+use super::filter::Filter;
+use super::index::{Index, Stored, SESSION_BYTES};
+use super::queue::Entry;
+use super::quota;
+use super::record::{self, Key, PendingWill, Will};
 use super::retained::RetainedStore;
-use super::session::{Link, Session, STORED};
-use super::write::Wire;
+use super::session::{Link, Session, State, STORED};
+use crate::engine::{Engine, Hint};
 use crate::net::writer::Writer;
-use crate::operations::{Caller, Messages, Server};
-use crate::rt;
-use event_listener::Event;
-use futures::future::select_all;
-use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now, Principal, Values};
+use crate::operations::Server;
+use hubbub_hub::quota::{exceeded, Tenant, Tier};
+use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
 use hubbub_shared::access::Kind;
-use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
-use parking_lot::Mutex;
+use hubbub_store::repository::session_queue;
+use hubbub_store::repository::sessions::{self, Attach, Attached, Change, Fence, Identity};
+use hubbub_store::{Error, Sql};
+use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-/// How often persistent sessions are looked at. A crash loses no more, as with recent channels.
-const TICK: Duration = Duration::from_millis(200);
-/// When a session moves, both servers collect for so long: the others must hear of it first. A guess at some round trips on a
-/// busy machine.
-const OVERLAP: Duration = Duration::from_millis(500);
-/// The work of such a look, in the batch's unit. A guess.
-const LOOK: usize = 64;
+/// How long a server waits for the others to apply a change, at least. A slow one has polled the database by then.
+const MIN_BARRIER_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How often a connection tries to claim a session that others claim at the same time.
+const ATTACH_ATTEMPTS: usize = 3;
 
 /// What all MQTT connections share.
 pub struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
-    /// Held while a session begins, moves or ends. It is taken before all other locks.
-    table: Mutex<Table>,
-    /// Notified when there is a new persistent session.
-    more: Event,
+    /// The sessions that have their connection here. Nothing is locked inside it.
+    connected: Mutex<HashMap<Key, Arc<Session>>>,
+    /// The number of connections that are claiming a stored session.
+    opening: AtomicUsize,
+    index: RwLock<Index>,
+    /// Mirrors [`Index::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
+    has_targets: AtomicBool,
+    buffer: Arc<Buffer>,
+    /// Set once the tasks run. Without it, no session is persistent.
+    runtime: OnceLock<Runtime>,
     log_limit: Mutex<LogLimit>,
 }
 
-/// The sessions that have their subscriptions on this server.
-#[derive(Default)]
-struct Table {
-    /// Those that end with their connection.
-    passing: HashMap<Key, Arc<Session>>,
-    persistent: HashMap<Key, Arc<Session>>,
-}
-
-impl Table {
-    fn of(&mut self, session: &Session) -> &mut HashMap<Key, Arc<Session>> {
-        if session.is_persistent {
-            &mut self.persistent
-        } else {
-            &mut self.passing
-        }
-    }
+struct Runtime {
+    /// The server's store. In a cluster without a shared database, it has the sessions of this server only.
+    engine: Engine,
+    writer: Arc<Writer>,
+    /// Makes the other servers commit their buffers and refresh their indexes.
+    barrier: Arc<Barrier>,
 }
 
 /// What a client that connects asks for.
-pub struct Wish {
+pub struct Request {
+    /// The connection.
+    pub client: Arc<Client>,
     /// The session.
     pub key: Key,
-    /// Whether an earlier one is discarded.
+    /// The client id.
+    pub client_id: String,
+    /// Whether an earlier session is discarded.
     pub is_clean: bool,
-    /// For how many seconds it outlives the connection.
+    /// For how many seconds the session outlives the connection.
     pub expiry_s: u32,
     /// The will.
     pub will: Option<Box<Will>>,
+    /// The sending side of the connection.
+    pub link: Link,
+}
+
+/// A session that waits for its `CONNACK`.
+pub struct Opened {
+    session: Arc<Session>,
+    /// Whether it was there before.
+    pub is_resumed: bool,
+    will: Option<Box<Will>>,
+    backlog: Vec<Entry>,
+    position: i64,
 }
 
 impl Mqtt {
-    /// Without sessions.
+    /// Creates the state of a server without sessions.
     pub fn new(server: &Arc<Server>) -> Arc<Mqtt> {
         Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
-            table: Mutex::default(),
-            more: Event::new(),
+            connected: Mutex::default(),
+            opening: AtomicUsize::new(0),
+            index: RwLock::default(),
+            has_targets: AtomicBool::new(false),
+            buffer: Arc::default(),
+            runtime: OnceLock::new(),
             log_limit: Mutex::default(),
         })
     }
 
-    /// Resumes the stored sessions, and starts the task that looks after them. Call it before any client comes.
+    /// Loads the stored state, and starts the tasks that maintain it. Call it before any client comes.
+    ///
+    /// # Errors
+    /// `storage` if the database cannot be read.
     pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), Refusal> {
+        let Some(store) = self.server.store.clone() else { return Ok(()) };
         self.retained.start(writer).await?;
-        let mut batch = Batch::new(Now::read());
-        self.stored().into_iter().for_each(|key| self.follow(key, &[], &mut batch));
-        rt::spawn(self.clone().keep(writer.clone(), batch));
+
+        let buffer = self.buffer.clone();
+        let runtime = self.runtime.get_or_init(|| Runtime {
+            engine: Engine { store, hints: self.server.cluster.peers.hints.clone() },
+            writer: writer.clone(),
+            barrier: Barrier::start("mqtt-sessions", &self.server, writer, move || buffer.sync()),
+        });
+        self.start_sync().await?;
+        self.start_dispatch();
+        self.start_timers(runtime);
         Ok(())
     }
 
-    /// Saves what is written behind.
+    /// Ends all connections' sessions, and commits what is written behind.
     pub async fn flush(&self) {
+        let Some(Runtime { writer, .. }) = self.runtime.get() else { return };
+        let mut batch = Batch::new(Now::read());
+        let connected: Vec<_> = self.connected.lock().values().cloned().collect();
+        for session in connected {
+            self.leave(&session, &mut batch);
+            writer.pace(&mut batch).await;
+        }
+        let _ = writer.hand_over(batch);
+        let _ = self.buffer.sync().await;
         self.retained.flush().await;
     }
 
-    /// Asks the other servers to collect the messages of all sessions, because this one is about to stop.
-    pub async fn hand_over(&self, writer: &Writer) {
-        let (mut batch, sessions) = (Batch::new(Now::read()), self.held());
-        if sessions.is_empty() || !self.server.cluster.peers.any() {
-            return;
-        }
-        for session in sessions {
-            if *session.state.lock().record.server == *self.server.hub.name {
-                session.state.lock().record.server = "".into();
-                session.save(&mut batch);
-            }
-        }
-        writer.finish(batch).await;
-        rt::sleep(OVERLAP).await;
-    }
-
-    fn held(&self) -> Vec<Arc<Session>> {
-        self.table.lock().persistent.values().cloned().collect()
-    }
-
     /// Logs a refusal. Clients before version 5 are not told why, so their operator needs this.
-    pub(super) fn log(&self, client: &Client, refusal: &Refusal, batch: &mut Batch) {
+    pub(super) fn log(&self, client: &str, refusal: &Refusal, batch: &mut Batch) {
         batch.worked(STORED);
         self.server.hub.counters.refusals.add(1);
         if let Some(left_out) = self.log_limit.lock().one_more(batch.now.instant) {
-            log::info!(client:% = client.name(), reason:% = refusal, left_out; "refused an MQTT client's packet");
+            log::info!(client, reason:% = refusal, left_out; "refused an MQTT client's packet");
         }
     }
 
-    /// Gives a connection its session. `accept` hears whether that was there before, ahead of the first message.
-    pub(super) fn connect(
-        &self,
-        wish: Wish,
-        mut link: Link,
-        accept: impl FnOnce(bool, &mut Batch),
-        batch: &mut Batch,
-    ) -> Result<Arc<Session>, Refusal> {
-        let (Wish { key, is_clean, expiry_s, will }, hub) = (wish, &self.server.hub);
-        let (table, client, now_ms) = (&mut *self.table.lock(), link.client.clone(), batch.now.unix_ms);
-        self.check_takeover(table, key, &client)?;
-        if expiry_s > 0 {
-            let bytes = will.as_ref().map_or(1, |will| will.draft.bytes());
-            check_room(&hub.values, client.tenant(), &key.below(SESSIONS), bytes, 100)?;
-            if will.is_some() {
-                record::check_growth(&hub.values, client.tenant(), bytes)?;
+    /// Authorizes a request, and closes the connection here that has its session. Returns whether it needs the database.
+    pub(super) fn admit(&self, request: &Request, batch: &mut Batch) -> Result<bool, Refusal> {
+        let (old, stored) = (self.session(request.key), self.stored(request.key));
+        self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
+        if request.expiry_s > 0 {
+            self.check_session_quota(request, stored.as_deref())?;
+        }
+        if let Some(old) = &old {
+            self.take_over(old, batch);
+        }
+        let was_persistent = stored.is_some() || old.is_some_and(|old| old.fence.is_some());
+        Ok(self.runtime.get().is_some() && (request.expiry_s > 0 || was_persistent))
+    }
+
+    /// Opens a session that ends with its connection.
+    pub(super) fn open_clean(&self, request: Request, batch: &mut Batch) -> Opened {
+        self.register(request, Attached::default(), batch)
+    }
+
+    /// Creates, resumes or discards a stored session.
+    ///
+    /// # Errors
+    /// `storage` if the database is unavailable, and those of a takeover.
+    pub(super) async fn open_stored(&self, request: Request) -> Result<Opened, Refusal> {
+        let runtime = self.runtime();
+        self.opening.fetch_add(1, Ordering::Relaxed);
+        let opened = self.attach(&request).await.map(|mut attached| {
+            let mut batch = Batch::new(Now::read());
+            if let Some(will) = attached.will.take().and_then(|will| serde_json::from_str(&will).ok()) {
+                drop(self.publish_will(will, None, &mut batch));
             }
-        }
-        if let Some(old) = table.passing.get(&key).or(table.persistent.get(&key)).cloned() {
-            self.send_away(&old, batch);
-            self.leave(table, &old, batch);
-        }
-        let mut earlier =
-            table.persistent.get(&key).cloned().or_else(|| self.hold(table, key, self.record(key)?, batch));
-        if let Some(over) = earlier.take_if(|old| {
-            is_clean || self.is_revoked(old, now_ms) || old.state.lock().record.ends_ms(now_ms) <= now_ms
-        }) {
-            over.state.lock().record.since_ms = now_ms;
-            self.end(table, &over, batch);
-        }
-        accept(earlier.is_some(), batch);
-        let session = match earlier {
-            Some(session) => session,
-            None if expiry_s == 0 => self.add(table, key, client.clone(), false),
-            None => {
-                // Other servers may have added to the queue of an earlier one before they heard of its end.
-                self.clear_queue(key, batch);
-                self.add(table, key, self.detached(client.name(), batch), true)
+            let opened = self.register(request, attached, &mut batch);
+            if !opened.session.client.outbox.is_open() {
+                // The connection has ended meanwhile, and found no session to leave.
+                self.leave(&opened.session, &mut batch);
             }
-        };
-        let (name, login) = (client.name(), client.login());
-        let mut state = session.state.lock();
-        let record = &mut state.record;
-        (record.expiry_s, record.will, record.left_ms) = (expiry_s, will, None);
-        if !session.is_persistent {
-            state.link = Some(link);
-            return Ok(session.clone());
+            let _ = runtime.writer.hand_over(batch);
+            opened
+        });
+        self.opening.fetch_sub(1, Ordering::Relaxed);
+        let mut opened = opened?;
+
+        // The previous connection's server closes it and commits its queue before it confirms.
+        runtime.engine.hints.announce(Hint::Sessions);
+        let _ = futures::join!(self.buffer.sync(), self.await_servers());
+        let current = self.stored(opened.session.key).map(|stored| stored.fence.token);
+        if opened.session.fence.is_some_and(|fence| Some(fence.token) < current) {
+            return Err(Refusal::new(Code::Storage, "another connection has taken over this client id"));
         }
-        (record.name, record.server) = (name.as_str().into(), hub.name.as_str().into());
-        record.since_ms = now_ms.max(record.since_ms + 1);
-        record.principal = client.principal();
-        drop(state);
-        // This login may have fewer rights than the last one. Until they count, messages are stored, and checked below.
-        session.subscriber.set_name(name);
-        session.subscriber.set_ip(client.ip());
-        session.subscriber.admission.lock().quota = client.quota();
-        session
-            .subscriber
-            .set_login(login.unwrap_or_else(|| self.server.access.login(Principal::Anonymous).into()));
+        if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
+            let tenant = opened.session.client.tenant().id;
+            (opened.backlog, opened.position) =
+                runtime.engine.store.query(tenant, move |sql| read_queue(sql, fence, 0)).await?;
+        }
+        Ok(opened)
+    }
+
+    /// Starts delivery, after the `CONNACK`.
+    pub(super) fn begin(&self, opened: Opened, batch: &mut Batch) -> Arc<Session> {
+        let Opened { session, will, backlog, position, .. } = opened;
+        session.state.lock().will = will;
+        session.load(backlog, position, batch);
         session.route_all(batch);
-        session.save(batch);
-        let mut state = session.state.lock();
-        session.load(&mut link, hub.values.all(&key.below(QUEUES)).iter().map(|(_, text)| &**text), batch);
-        (state.link, state.stored, state.has_warned, state.lingers_until) = (Some(link), None, false, None);
-        Ok(session.clone())
+        if session.fence.is_some() {
+            // Other servers may have queued more since the backlog was read.
+            self.runtime().engine.hints.notify_local(&Hint::Sessions);
+        }
+        session
+    }
+
+    /// Ends the session of a connection, unless another one has taken it over.
+    pub(super) fn disconnect(&self, key: Key, client: &Client, batch: &mut Batch) {
+        if let Some(session) = self.session(key).filter(|session| session.client.key == client.key) {
+            self.leave(&session, batch);
+        }
+    }
+
+    /// Checks that a tenant's sessions may grow by `bytes`. Fails with `too-many`.
+    pub(super) fn check_growth(&self, owner: Tenant, bytes: usize) -> Result<(), Refusal> {
+        let capacity = quota::capacity(&self.server.hub.limits) / 2;
+        self.index.read().usage.check(owner, bytes, capacity, "persistent sessions")
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.runtime.get().expect("only a started server has stored sessions")
+    }
+
+    fn session(&self, key: Key) -> Option<Arc<Session>> {
+        self.connected.lock().get(&key).cloned()
+    }
+
+    fn stored(&self, key: Key) -> Option<Arc<Stored>> {
+        self.index.read().get(key).cloned()
+    }
+
+    /// Waits until the linked servers have applied what is committed.
+    async fn await_servers(&self) {
+        self.runtime().barrier.wait(self.server.cluster.peer_timeout.max(MIN_BARRIER_TIMEOUT)).await;
+    }
+
+    /// Takes the next fencing token of a stored session.
+    async fn attach(&self, request: &Request) -> Result<Attached, Refusal> {
+        let Request { client, key, .. } = request;
+        let identity = Identity {
+            key: key.to_string(),
+            client_id: request.client_id.clone(),
+            name: client.name().to_string(),
+            principal: serde_json::to_string(&client.principal()).expect("a principal serializes to JSON"),
+            owner: client.tenant().to_string(),
+            extra_bytes: extra_bytes(request),
+            holder: Some(self.server.hub.origin.clone()),
+            expiry_s: request.expiry_s,
+        };
+
+        for _ in 0..ATTACH_ATTEMPTS {
+            let _ = self.buffer.sync().await;
+            let stored = self.stored(*key);
+            self.check_takeover(client, None, stored.as_deref())?;
+            let is_revoked = |old: &Arc<Stored>| {
+                self.server.access.check_not_revoked(&old.login.principal, Now::read().unix_ms).is_err()
+            };
+            let claim = Attach {
+                identity: identity.clone(),
+                is_clean: request.is_clean || stored.as_ref().is_some_and(is_revoked),
+                expected: stored.map(|old| old.fence),
+            };
+            let store = &self.runtime().engine.store;
+            if let Some(attached) = store.transact(move |sql| sessions::attach(sql, &claim)).await? {
+                return Ok(attached);
+            }
+        }
+        Err(Refusal::new(Code::Storage, "other connections keep taking over this client id; try again"))
+    }
+
+    fn register(&self, request: Request, attached: Attached, batch: &mut Batch) -> Opened {
+        let Request { client, key, expiry_s, will, link, .. } = request;
+        let state = State {
+            link: Some(link),
+            filters: attached.subscriptions.into_iter().map(Filter::from).collect(),
+            received: attached.received.into_iter().collect(),
+            expiry_s,
+            ..State::default()
+        };
+        let session = Arc::new(Session {
+            key,
+            server: self.server.clone(),
+            client,
+            fence: attached.fence,
+            buffer: self.buffer.clone(),
+            is_scanning: AtomicBool::new(false),
+            state: Mutex::new(state),
+        });
+
+        let old = self.connected.lock().insert(key, session.clone());
+        if let Some(old) = old {
+            self.take_over(&old, batch);
+        }
+        Opened { session, is_resumed: attached.is_resumed, will, backlog: Vec::new(), position: 0 }
+    }
+
+    fn check_session_quota(&self, request: &Request, old: Option<&Stored>) -> Result<(), Refusal> {
+        let owner = request.client.tenant();
+        if old.is_some_and(|old| old.owner == owner) {
+            // A client may return to its session while the quota is used up, but not add a long will.
+            let is_small = extra_bytes(request) <= SESSION_BYTES;
+            return if is_small { Ok(()) } else { self.check_growth(owner, extra_bytes(request)) };
+        }
+        let max = self.server.access.allowance.connections as usize;
+        if owner.tier == Tier::Anonymous && (1..=self.index.read().counts.held(owner)).contains(&max) {
+            return Err(exceeded("persistent sessions"));
+        }
+        self.check_growth(owner, SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes))
     }
 
     /// Refuses a narrow token the session of another credential, unless it may read all of its filters. Taking the
     /// session over would discard messages that the token has no rights to.
-    fn check_takeover(&self, table: &Table, key: Key, client: &Client) -> Result<(), Refusal> {
+    fn check_takeover(
+        &self,
+        client: &Client,
+        connected: Option<&Session>,
+        stored: Option<&Stored>,
+    ) -> Result<(), Refusal> {
         let (access, login) = (&self.server.access, client.login());
         if !access.is_narrow(login.as_deref()) {
             return Ok(());
         }
-        let (owner, filters) = match table.passing.get(&key).or(table.persistent.get(&key)) {
-            Some(session) => (session.subscriber.principal(), session.state.lock().record.filters.clone()),
-            None => self.record(key).map(|record| (record.principal, record.filters)).unwrap_or_default(),
+        let (owner, filters) = match (connected, stored) {
+            (Some(session), _) => (session.client.principal(), session.state.lock().filters.clone()),
+            (None, Some(stored)) => {
+                let filters = stored.routes.iter().map(|route| route.filter.clone());
+                (stored.login.principal.clone(), filters.collect())
+            }
+            (None, None) => return Ok(()),
         };
 
         let mut patterns = filters.iter().filter_map(|filter| Some(filter.parse().ok()?.pattern));
@@ -215,297 +356,58 @@ impl Mqtt {
         Err(Refusal::new(Code::NotAllowed, message))
     }
 
-    fn is_revoked(&self, session: &Session, now_ms: i64) -> bool {
-        self.server.access.check_not_revoked(&session.subscriber.principal(), now_ms).is_err()
+    /// Closes a connection because another one has its client id.
+    fn take_over(&self, session: &Arc<Session>, batch: &mut Batch) {
+        let refusal = Refusal::new(Code::NameTaken, "another connection has the same client id");
+        self.server.hub.close(&session.client, Farewell::Sent(refusal), batch);
+        self.leave(session, batch);
     }
 
-    /// Ends a session whose principal was revoked. Only its own server does: another may not know the principal yet.
-    fn end_if_revoked(&self, key: Key, batch: &mut Batch) {
-        let table = &mut *self.table.lock();
-        let Some(session) = table.persistent.get(&key).cloned() else { return };
-        let is_ours = *session.state.lock().record.server == *self.server.hub.name;
-        if is_ours && self.is_revoked(&session, batch.now.unix_ms) {
-            let link = session.state.lock().link.take();
-            if let Some(link) = link {
-                self.server.enforce(&link.client, batch);
-            }
-            self.end(table, &session, batch);
-        }
-    }
-
-    /// A connection has ended. Its session may have another one by now.
-    pub(super) fn disconnect(&self, session: &Arc<Session>, client: &Client, batch: &mut Batch) {
-        let table = &mut self.table.lock();
-        if session.state.lock().link.as_ref().is_some_and(|link| link.client.key == client.key) {
-            self.leave(table, session, batch);
-        }
-    }
-
-    fn send_away(&self, session: &Session, batch: &mut Batch) {
-        let client = session.state.lock().link.as_ref().map(|link| link.client.clone());
-        if let Some(client) = client {
-            let refusal = Refusal::new(Code::NameTaken, "another connection has the same client id");
-            self.server.hub.close(&client, Farewell::Sent(refusal), batch);
-        }
-    }
-
-    /// Takes the connection from a session.
-    fn leave(&self, table: &mut Table, session: &Arc<Session>, batch: &mut Batch) {
-        let mut state = session.state.lock();
-        let Some(mut link) = state.link.take() else { return };
-        state.record.left_ms = Some(batch.now.unix_ms);
-        if state.record.expiry_s == 0 {
-            drop(state);
-            return self.end(table, session, batch);
-        }
-        if !session.store_queue(&mut link, batch) {
-            state.warn();
-        }
-        let will = state.record.will.take_if(|will| will.delay_s == 0);
-        drop(state);
-        session.save(batch);
-        session.mind_groups(batch);
-        self.publish(will, session, batch);
-    }
-
-    /// Ends a session on all servers.
-    fn end(&self, table: &mut Table, session: &Arc<Session>, batch: &mut Batch) {
-        self.release(table, session, batch);
-        let Record { will, since_ms, left_ms, .. } = std::mem::take(&mut session.state.lock().record);
-        if session.is_persistent {
-            self.server.hub.values.set(&session.key.below(SESSIONS), None, since_ms);
-            self.clear_queue(session.key, batch);
-        }
-        self.publish(will.filter(|_| left_ms.is_some()), session, batch);
-    }
-
-    fn clear_queue(&self, key: Key, batch: &mut Batch) {
-        let values = &self.server.hub.values;
-        for (key, _) in values.all(&key.below(QUEUES)) {
-            batch.worked(STORED);
-            values.set(&key, None, batch.now.unix_ms);
-        }
-    }
-
-    /// Publishes a will, if its client still may.
-    fn publish(&self, will: Option<Box<Will>>, session: &Session, batch: &mut Batch) {
-        let Some(Will { channel, mut draft, expiry_s, .. }) = will.map(|will| *will) else { return };
-        let (server, now) = (&self.server, batch.now);
-        let login =
-            session.subscriber.login().unwrap_or_else(|| server.access.login(Principal::Anonymous).into());
-        message::expire(&mut draft, expiry_s, now.unix_ms);
-        let mut publish = || {
-            server.access.standing(&login, Some(session.subscriber.ip()), now.unix_ms)?;
-            let caller =
-                Caller::deferred(session.subscriber.name(), login.clone(), &server.access, now.unix_ms)?;
-            let grant = server.authorize(&caller, &channel, now)?;
-            server.publish(&caller, &grant, Messages::new(&[draft.item()]), Vec::new, batch)
-        };
-        let owner = session.subscriber.tenant();
-        let published = if Terms::of(draft.headers.as_deref()).retain {
-            let published = self.retained.check(owner, &channel, &draft).and_then(|()| publish());
-            published.inspect(|_| self.retained.set(owner, &channel, draft.clone(), None))
-        } else {
-            publish()
-        };
-        published.err().inspect(|refusal| self.log(&session.subscriber, refusal, batch));
-    }
-
-    fn detached(&self, name: ClientName, batch: &Batch) -> Arc<Client> {
-        self.server.hub.clients.detached(name, format(Wire::default()), batch.now)
-    }
-
-    fn add(&self, table: &mut Table, key: Key, subscriber: Arc<Client>, is_persistent: bool) -> Arc<Session> {
-        let session = Arc::new(Session {
-            key,
-            server: self.server.clone(),
-            subscriber,
-            is_persistent,
-            is_scanning: Default::default(),
-            state: Mutex::default(),
+    /// Takes the connection from a session, stores what it has not acknowledged, and publishes or schedules its will.
+    fn leave(&self, session: &Arc<Session>, batch: &mut Batch) {
+        let (client, now) = (&session.client, batch.now.instant);
+        let will = session.state.lock().will.take();
+        let mut will = will.map(|will| PendingWill {
+            will,
+            name: client.name().to_string(),
+            principal: client.principal(),
+            ip: Some(client.ip()),
+            owner: client.tenant().to_string(),
         });
-        table.of(&session).insert(key, session.clone());
-        self.more.notify(usize::from(is_persistent));
-        session
-    }
 
-    /// Begins to collect the messages of a stored session.
-    fn hold(
-        &self,
-        table: &mut Table,
-        key: Key,
-        mut record: Record,
-        batch: &mut Batch,
-    ) -> Option<Arc<Session>> {
-        let session = self.add(table, key, self.detached(ClientName::parse(&record.name).ok()?, batch), true);
-        session.subscriber.set_login(self.server.access.login(record.principal.clone()).into());
-        let owner =
-            self.server.hub.values.get(&key.below(SESSIONS)).and_then(|text| Values::tenant_of(&text));
-        session.subscriber.admission.lock().quota =
-            owner.map(|owner| self.server.quotas.of(owner, batch.now.instant));
-        if record.left_ms.is_none() && *record.server == *self.server.hub.name {
-            // This server was killed. The client has not failed, and may be on another one by now.
-            (record.left_ms, record.will) = (Some(batch.now.unix_ms), None);
+        let mut state = session.state.lock();
+        if let (Some(mut link), Some(fence)) = (state.link.take(), session.fence) {
+            let (progress, expiry_s) = (link.take_progress(true), state.expiry_s);
+            if !progress.is_empty() {
+                self.buffer.push(Write::Progress(fence, progress), now);
+            }
+            let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
+                (pending.will.delay_s, serde_json::to_string(&pending).expect("a will serializes to JSON"))
+            });
+            let detach = Change::Detach { expiry_s, will: delayed };
+            self.buffer.push(Write::Change(session.key, fence, vec![detach], None), now);
         }
-        session.state.lock().record = record;
-        session.route_all(batch);
-        session.mind_groups(batch);
-        Some(session)
-    }
+        drop(state);
 
-    /// Ends the subscriptions of a session on this server.
-    fn release(&self, table: &mut Table, session: &Session, batch: &mut Batch) {
-        table.of(session).remove(&session.key);
-        let gone = session.is_persistent.then(|| session.subscriber.leave()).flatten();
-        for subscription in gone.iter().flat_map(|gone| &gone.subscriptions) {
-            batch.worked(STORED);
-            self.server.hub.channels.leave(&session.subscriber, subscription);
+        let mut connected = self.connected.lock();
+        if connected.get(&session.key).is_some_and(|current| Arc::ptr_eq(current, session)) {
+            connected.remove(&session.key);
+        }
+        drop(connected);
+        if let Some(will) = will {
+            drop(self.publish_will(will, None, batch));
         }
     }
+}
 
-    fn record(&self, key: Key) -> Option<Record> {
-        serde_json::from_str(&self.server.hub.values.get(&key.below(SESSIONS))?).ok()
-    }
+/// Returns the bytes that a session is charged for its client id and its will.
+fn extra_bytes(request: &Request) -> usize {
+    request.client_id.len() + request.will.as_ref().map_or(0, |will| will.draft.bytes())
+}
 
-    fn stored(&self) -> Vec<Key> {
-        self.server
-            .hub
-            .values
-            .all(SESSIONS)
-            .iter()
-            .filter_map(|(key, _)| Key::within(key, SESSIONS))
-            .collect()
-    }
-
-    /// Does what the stored record of a session says, after it or the other servers have changed.
-    fn follow(&self, key: Key, others: &[Arc<str>], batch: &mut Batch) {
-        let (table, record) = (&mut *self.table.lock(), self.record(key));
-        batch.worked(STORED * (1 + record.as_ref().map_or(0, |record| record.filters.len())));
-        // If another server collects for it, this one only finishes what it has begun.
-        let mut lingers_until = None;
-        if let Some(old) = table.persistent.get(&key).cloned() {
-            let state = old.state.lock();
-            lingers_until = state.lingers_until.or(Some(batch.now.instant + OVERLAP));
-            let is_ours = record.as_ref().is_some_and(|new| new.since_ms <= state.record.since_ms);
-            if is_ours && (state.link.is_some() || *state.record.server == *self.server.hub.name) {
-                let is_overwritten = record.is_some_and(|new| new.since_ms < state.record.since_ms);
-                drop(state);
-                if is_overwritten {
-                    old.save(batch);
-                }
-                return;
-            }
-            drop(state);
-            // There is no will: the client lives, and may have said so already.
-            self.send_away(&old, batch);
-            self.release(table, &old, batch);
-            let link = old.state.lock().link.take();
-            if link.filter(|_| record.is_some()).is_some_and(|mut link| !old.store_queue(&mut link, batch)) {
-                old.state.lock().warn();
-            }
-        }
-        match record {
-            Some(record) if others.iter().any(|other| **other == *record.server) => {
-                let session = lingers_until.and_then(|_| self.hold(table, key, record, batch));
-                session.inspect(|session| session.state.lock().lingers_until = lingers_until);
-            }
-            Some(record) => drop(self.hold(table, key, record, batch)),
-            None => self.clear_queue(key, batch),
-        }
-    }
-
-    /// Another server has stored a message. Its client may be here by now.
-    fn hear_entry(&self, session: Key, key: &str, batch: &mut Batch) {
-        let session = self.table.lock().persistent.get(&session).cloned();
-        let Some(session) = session else { return };
-        if let Some(link) = &mut session.state.lock().link {
-            session.load(link, self.server.hub.values.get(key).as_deref().into_iter(), batch);
-        };
-    }
-
-    /// Stores what a session has in flight, or ends what is due. If several servers hold it, the first by name does that.
-    fn look_after(&self, key: Key, is_first: bool, batch: &mut Batch) {
-        let table = &mut *self.table.lock();
-        let Some(session) = table.persistent.get(&key).cloned() else { return };
-        if let Some(link) = &mut session.state.lock().link {
-            session.store_queue(link, batch);
-            return;
-        }
-        let lingers_until = session.state.lock().lingers_until;
-        match lingers_until {
-            Some(until) if until <= batch.now.instant => return self.release(table, &session, batch),
-            Some(_) => return,
-            None => session.mind_groups(batch),
-        }
-        let (mut state, now_ms) = (session.state.lock(), batch.now.unix_ms);
-        let record = &mut state.record;
-        if !is_first && *record.server != *self.server.hub.name {
-            return;
-        }
-        if record.ends_ms(session.subscriber.connected.unix_ms) <= now_ms {
-            drop(state);
-            return self.end(table, &session, batch);
-        }
-        let away_ms = record.left_ms.map(|left_ms| now_ms - left_ms);
-        if let Some(will) = record.will.take_if(|will| away_ms >= Some(1000 * i64::from(will.delay_s))) {
-            drop(state);
-            session.save(batch);
-            self.publish(Some(will), &session, batch);
-        }
-    }
-
-    /// Follows other servers, rights and the clock, as long as the server runs.
-    async fn keep(self: Arc<Self>, writer: Arc<Writer>, first: Batch) {
-        /// A server that starts ends nothing for so long: others may know that a client has come back. A guess.
-        const LINKING: Duration = Duration::from_secs(2);
-        let Server { hub, cluster, access, .. } = &*self.server;
-        let (mut others, mut stamp) = (Vec::new(), access.stamp(None));
-        let mut next_tick =
-            Instant::now() + if self.table.lock().persistent.is_empty() { TICK } else { LINKING };
-        // A crash may have come between a revocation and its cleanup, so the first tick enforces too.
-        let mut is_first_tick = true;
-        writer.finish(first).await;
-        loop {
-            let changed = select_all(
-                [&hub.values.heard, &cluster.peers.changed, &access.changed, &self.more].map(Event::listen),
-            );
-            let mut batch = Batch::new(Now::read());
-            let is_catching_up = next_tick <= batch.now.instant && std::mem::take(&mut is_first_tick);
-            if std::mem::replace(&mut stamp, access.stamp(None)) != stamp || is_catching_up {
-                for session in self.held() {
-                    batch.worked(STORED * session.subscriber.subscription_count());
-                    self.end_if_revoked(session.key, &mut batch);
-                    self.server.enforce_subscriptions(&session.subscriber, &mut batch);
-                    writer.pace(&mut batch).await;
-                }
-            }
-            if std::mem::replace(&mut others, cluster.serving()) != others {
-                for key in self.stored() {
-                    self.follow(key, &others, &mut batch);
-                    writer.pace(&mut batch).await;
-                }
-            }
-            while let Some(key) = hub.values.take_heard(ALL) {
-                batch.worked(LOOK);
-                Key::within(&key, SESSIONS).inspect(|session| self.follow(*session, &others, &mut batch));
-                Key::within(&key, QUEUES).inspect(|session| self.hear_entry(*session, &key, &mut batch));
-                writer.pace(&mut batch).await;
-            }
-            if next_tick <= batch.now.instant {
-                next_tick = batch.now.instant + TICK;
-                let is_first = others.iter().all(|other| **other > *hub.name);
-                for session in self.held() {
-                    batch.worked(LOOK);
-                    self.look_after(session.key, is_first, &mut batch);
-                    writer.pace(&mut batch).await;
-                }
-            }
-            writer.finish(batch).await;
-            let is_idle = self.table.lock().persistent.is_empty();
-            match is_idle {
-                true => drop(changed.await),
-                false => drop(rt::before(next_tick, changed).await),
-            }
-        }
-    }
+/// Reads a session's queue after a position. Returns the entries that its connection lacks, and the last position.
+fn read_queue(sql: &mut dyn Sql, fence: Fence, after: i64) -> Result<(Vec<Entry>, i64), Error> {
+    let jobs = session_queue::read(sql, fence.session, after)?;
+    let position = jobs.last().map_or(after, |job| job.due_ms);
+    Ok((jobs.into_iter().filter_map(|job| record::decode(job, fence.token)).collect(), position))
 }

@@ -3,7 +3,6 @@
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use futures::future::select;
 use hubbub_hub::{Batch, Client, Now};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -11,8 +10,6 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Each server has the address of its port in a value with this key and its name.
-const ADDRESS: &str = "nats/address/";
 /// Libraries choose features by the version of nats-server. This one has what the hub has.
 const VERSION: &str = "2.10.0";
 
@@ -56,21 +53,21 @@ impl Nats {
 
     /// Tells the other servers where clients reach this one, and keeps track of theirs.
     pub fn start(self: &Arc<Self>, addr: Option<SocketAddr>, writer: &Arc<Writer>) {
-        let (hub, text) = (&self.server.hub, addr.map(|addr| addr.to_string()));
-        hub.values.set(&format!("{ADDRESS}{}", hub.name), text.as_deref(), Now::read().unix_ms);
         if let Some(addr) = addr {
+            let _ = self.server.cluster.peers.nats_addr.set(addr);
             *self.addrs.lock() = vec![addr];
             rt::spawn(self.clone().keep_told(addr, writer.clone()));
         }
     }
 
     async fn keep_told(self: Arc<Self>, own: SocketAddr, writer: Arc<Writer>) {
-        let Server { hub, cluster, .. } = &*self.server;
+        let cluster = &self.server.cluster;
         loop {
-            let changed = select(cluster.peers.changed.listen(), hub.values.heard.listen());
-            let addr_of = |name| hub.values.get(&format!("{ADDRESS}{name}"))?.parse().ok();
+            let changed = cluster.peers.changed.listen();
+            let (serving, peers) = (cluster.serving(), cluster.peers.all());
+            let others = peers.iter().filter(|peer| serving.contains(&peer.name));
             let addrs: Vec<_> =
-                [own].into_iter().chain(cluster.serving().into_iter().filter_map(addr_of)).collect();
+                [own].into_iter().chain(others.filter_map(|peer| peer.nats_addr.get().copied())).collect();
             if std::mem::replace(&mut *self.addrs.lock(), addrs.clone()) != addrs {
                 let mut batch = Batch::new(Now::read());
                 self.tell_all(&mut batch);

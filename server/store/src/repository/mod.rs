@@ -8,6 +8,8 @@ pub mod peers;
 pub mod queue;
 pub mod retained;
 pub mod schedule;
+pub mod session_queue;
+pub mod sessions;
 
 pub use feed::Changes;
 
@@ -16,6 +18,7 @@ use crate::{Error, Sql};
 /// Deletes the rows that belong to a channel. Runs in the transaction that deletes the channel.
 pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     retained::delete(sql, channel)?;
+    session_queue::discount_channel(sql, channel)?;
     queue::delete_by_channel(sql, channel)?;
     attachment::delete_by_channel(sql, channel)?;
     Ok(())

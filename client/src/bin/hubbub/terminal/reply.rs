@@ -50,6 +50,8 @@ fn read(ask: &Ask, raw: &RawValue) -> Result<Reply, serde_json::Error> {
         Op::Access => Reply::Access(serde_json::from_str(raw)?),
         Op::Retained => Reply::Retained(serde_json::from_str(raw)?),
         Op::Unretain => return done(format!("deleted the retained message of {}", ask.text("channel"))),
+        Op::Sessions => Reply::Sessions(serde_json::from_str(raw)?),
+        Op::Discard => return done(format!("discarded session {}", ask.text("session_id"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
         Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
         // These three name what they are about, which JSON does not repeat.

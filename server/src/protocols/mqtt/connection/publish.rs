@@ -1,9 +1,9 @@
 //! The messages that an MQTT client publishes: collects them into runs, retains them, and notes their acknowledgements.
 
+use super::super::message;
 use super::super::packet::reason::*;
 use super::super::packet::*;
 use super::super::read::{check_topic, Message};
-use super::super::{message, record};
 use super::{Answer, Connection, Messages, MAX_ALIASES};
 use crate::operations::Server;
 use crate::translate::TOPICS;
@@ -11,8 +11,12 @@ use hubbub_hub::check_size;
 use hubbub_hub::{Batch, Published};
 use hubbub_shared::limits::MAX_CHANNEL_BYTES;
 use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::sessions::{Change, PACKET_BYTES};
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
+
+/// The unreleased packet ids that a persistent session may have even while its quota is used up. A guess at a usual window.
+const UNCHARGED_PACKETS: usize = 64;
 
 impl Connection {
     /// The topic of a message, which an alias may stand for.
@@ -49,7 +53,7 @@ impl Connection {
         let mut draft = message::draft(message, Some(batch.now.unix_ms)).and_then(|draft| {
             check_size(&draft.payload, draft.headers.as_deref(), &server.hub.limits).map(|()| draft)
         });
-        let is_repeated = message.qos == 2 && self.session.state.lock().record.received.contains(&packet);
+        let is_repeated = message.qos == 2 && self.session.state.lock().received.contains(&packet);
         if !messages.run.takes(&topic) || message.retain || is_repeated || draft.is_err() {
             self.flush(messages, server, batch)?;
             check_topic(&topic)?;
@@ -60,10 +64,12 @@ impl Connection {
             draft = messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft);
         }
         if message.qos == 2 {
-            if self.session.is_persistent {
-                record::check_growth(&server.hub.values, self.client.tenant(), size_of_val(&packet))?;
+            let unreleased = self.session.state.lock().received.len();
+            if self.session.fence.is_some() && unreleased >= UNCHARGED_PACKETS {
+                self.mqtt.check_growth(self.client.tenant(), PACKET_BYTES * unreleased)?;
             }
-            self.has_changed |= self.session.state.lock().record.received.insert(packet);
+            self.session.state.lock().received.insert(packet);
+            self.change(|| Change::Receive(packet));
         }
         let Messages { run, acks } = messages;
         acks.extend((message.qos > 0).then_some((if message.qos == 1 { PUBACK } else { PUBREC }, packet)));
@@ -111,15 +117,12 @@ impl Connection {
     ) -> Result<(), Failure> {
         messages.run.drafts.clear();
         if let Err(refusal) = &published {
-            self.mqtt.log(&self.client, refusal, batch);
+            self.mqtt.log(self.caller.name.as_str(), refusal, batch);
             messages
                 .acks
                 .iter()
                 .filter(|(kind, _)| *kind == PUBREC)
                 .for_each(|(_, packet)| self.release(*packet));
-        }
-        if matches!(published, Ok(None)) && !messages.acks.is_empty() {
-            self.changes_before_commit.get_or_insert(self.mqtt.server.hub.values.changes());
         }
         // Another thread may have failed the commit already.
         let is_committing = self.client.is_waiting() || self.client.was_refused.load(Ordering::Acquire);

@@ -1,0 +1,207 @@
+//! The write-behind buffer of persistent sessions. Connections and publishers fill it, and one task commits it in order.
+//!
+//! Its lock is innermost.
+
+use super::hold::Hold;
+use super::index::Target;
+use super::message::Terms;
+use super::queue::{Entry, EntryId};
+use super::record::Key;
+use crate::translate::Draft;
+use event_listener::{Event, EventListener};
+use futures::channel::oneshot;
+use hubbub_shared::message_id::MessageId;
+use hubbub_store::repository::sessions::{Change, Fence};
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The rows in one transaction, at the most, unless one write has more. A guess at some ten milliseconds.
+const MAX_ROWS: usize = 4_096;
+/// The rows that a change of a session counts as. It takes several statements.
+const ROWS_PER_CHANGE: usize = 16;
+/// The memory of a buffered message or target beside its content, in bytes. A guess.
+const OVERHEAD: usize = 96;
+
+/// Something to commit.
+pub enum Write {
+    /// Queues messages for sessions that have no connection on this server.
+    Enqueue(Run),
+    /// Stores the state of a connection's queue.
+    Progress(Fence, Progress),
+    /// Changes a session. If there is a hold, its connection is closed when that fails.
+    Change(Key, Fence, Vec<Change>, Option<Hold>),
+}
+
+/// Consecutive messages of one channel.
+pub struct Run {
+    /// The channel.
+    pub channel: String,
+    /// The messages, each with its id and what its headers say.
+    pub messages: Vec<(MessageId, Terms, Draft<'static>)>,
+    /// The subscriptions that get them.
+    pub targets: Vec<Target>,
+    /// The publisher, if it waits for the commit.
+    pub hold: Option<Arc<Hold>>,
+}
+
+/// The changes to a connection's queue since the last write.
+#[derive(Default)]
+pub struct Progress {
+    /// Entries that were not acknowledged in time.
+    pub add: Vec<Entry>,
+    /// Stored entries that were sent or released.
+    pub update: Vec<Entry>,
+    /// Stored entries that are delivered.
+    pub remove: Vec<EntryId>,
+    /// The publishers that wait for `add`.
+    pub holds: Vec<Arc<Hold>>,
+}
+
+impl Progress {
+    /// Returns whether there is nothing to write.
+    pub fn is_empty(&self) -> bool {
+        self.add.is_empty() && self.update.is_empty() && self.remove.is_empty()
+    }
+}
+
+impl Write {
+    fn rows(&self) -> usize {
+        match self {
+            Write::Enqueue(run) => run.messages.len() * run.targets.len(),
+            Write::Progress(_, progress) => {
+                progress.add.len() + progress.update.len() + progress.remove.len()
+            }
+            Write::Change(_, _, changes, _) => ROWS_PER_CHANGE + changes.len(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Write::Enqueue(run) => {
+                let messages = run.messages.iter().map(|(.., draft)| OVERHEAD + draft.bytes());
+                messages.sum::<usize>() + OVERHEAD * run.targets.len()
+            }
+            Write::Progress(_, progress) => {
+                progress.add.iter().chain(&progress.update).map(Entry::bytes).sum()
+            }
+            Write::Change(..) => 0,
+        }
+    }
+}
+
+/// The buffer.
+#[derive(Default)]
+pub struct Buffer {
+    state: Mutex<State>,
+    wake: Event,
+}
+
+#[derive(Default)]
+struct State {
+    writes: VecDeque<Write>,
+    bytes: usize,
+    write_at: Option<Instant>,
+    /// The connected sessions that have unsaved progress, by when to save it.
+    dirty: BTreeSet<(Instant, Key)>,
+    waiters: Vec<oneshot::Sender<()>>,
+}
+
+impl State {
+    fn deadline(&self) -> Option<Instant> {
+        self.write_at.into_iter().chain(self.dirty.first().map(|(at, _)| *at)).min()
+    }
+}
+
+impl Buffer {
+    /// Adds a write, to be committed no later than `at`.
+    pub fn push(&self, write: Write, at: Instant) {
+        let mut state = self.state.lock();
+        self.wake_before(&state, at);
+        state.write_at = Some(state.write_at.map_or(at, |earlier| earlier.min(at)));
+        state.bytes += write.bytes();
+        state.writes.push_back(write);
+    }
+
+    /// Asks for a session's progress to be saved at `at`.
+    pub fn schedule(&self, session: Key, at: Instant) {
+        let mut state = self.state.lock();
+        self.wake_before(&state, at);
+        state.dirty.insert((at, session));
+    }
+
+    /// Returns a future that completes when the task has tried to commit all earlier writes, and to refresh the index.
+    pub fn sync(&self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.state.lock().waiters.push(sender);
+        self.wake.notify(1);
+        receiver
+    }
+
+    /// Returns the size of the buffered messages in bytes.
+    pub fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+
+    /// Listens for a new waiter or an earlier [`Buffer::deadline`].
+    pub fn listen(&self) -> EventListener {
+        self.wake.listen()
+    }
+
+    /// Returns when the task has work next.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.state.lock().deadline()
+    }
+
+    /// Takes the waiters of [`Buffer::sync`]. Dropping them completes their futures.
+    pub fn take_waiters(&self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.state.lock().waiters)
+    }
+
+    /// Takes a session whose progress is due.
+    pub fn take_dirty(&self, now: Instant) -> Option<Key> {
+        let dirty = &mut self.state.lock().dirty;
+        dirty.first().filter(|(at, _)| *at <= now)?;
+        dirty.pop_first().map(|(_, key)| key)
+    }
+
+    /// Takes all writes, split into transactions, if any of them is due by `now`. `None` takes them in any case.
+    pub fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<Write>> {
+        let writes = {
+            let mut state = self.state.lock();
+            if state.write_at.take_if(|at| now.is_none_or(|now| *at <= now)).is_none() {
+                return VecDeque::new();
+            }
+            state.bytes = 0;
+            std::mem::take(&mut state.writes)
+        };
+
+        let (mut transactions, mut rows) = (VecDeque::<Vec<Write>>::new(), MAX_ROWS);
+        for write in writes {
+            if rows >= MAX_ROWS {
+                transactions.push_back(Vec::new());
+                rows = 0;
+            }
+            rows += write.rows();
+            transactions.back_mut().expect("a transaction was begun").push(write);
+        }
+        transactions
+    }
+
+    /// Puts failed writes back in front, to be retried at `at`.
+    pub fn retry(&self, writes: Vec<Write>, at: Instant) {
+        let mut state = self.state.lock();
+        for write in writes.into_iter().rev() {
+            state.write_at.get_or_insert(at);
+            state.bytes += write.bytes();
+            state.writes.push_front(write);
+        }
+    }
+
+    fn wake_before(&self, state: &State, at: Instant) {
+        if state.deadline().is_none_or(|deadline| at < deadline) {
+            self.wake.notify(1);
+        }
+    }
+}

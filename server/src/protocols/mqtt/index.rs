@@ -1,0 +1,192 @@
+//! The cache of all persistent sessions, with a trie of their subscriptions. Pure.
+//!
+//! The server that accepts a message looks it up here, and queues it for the sessions that it matches.
+
+use super::filter::{has_dollar, Filter};
+use super::quota::Usage;
+use super::record::Key;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Client, Login};
+use hubbub_shared::names::{is_hubs_own, Pattern};
+use hubbub_store::repository::sessions::{Fence, SessionId};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicBool;
+use std::sync::Arc;
+
+/// The memory of a cached session beside its subscriptions, in bytes. A guess.
+pub const SESSION_BYTES: usize = 512;
+
+/// Estimates the memory of a cached subscription in bytes. Each level of the filter may need a node of the trie.
+pub fn filter_bytes(text: &str) -> usize {
+    256 + 2 * text.len() + 128 * text.split('/').count()
+}
+
+/// A persistent session, as the database has it.
+pub struct Stored {
+    /// Its key.
+    pub key: Key,
+    /// Its id and its current fencing token.
+    pub fence: Fence,
+    /// The version of its row.
+    pub version: i64,
+    /// The name of its client.
+    pub name: Box<str>,
+    /// The login of its latest connection.
+    pub login: Arc<Login>,
+    /// The tenant that it is charged to.
+    pub owner: Tenant,
+    /// The bytes that it is charged.
+    pub bytes: usize,
+    /// The origin of the server that has its connection.
+    pub holder: Option<Arc<str>>,
+    /// When its last connection ended, in milliseconds since the Unix epoch.
+    pub left_ms: Option<i64>,
+    /// For how many seconds it outlives a connection.
+    pub expiry_s: u32,
+    /// Its subscriptions, one for each pattern of each filter.
+    pub routes: Vec<StoredRoute>,
+    /// Stands for its client in the hub, if it needs that for a group or to receive from other servers.
+    pub proxy: Option<Arc<Client>>,
+    /// Whether this server has seen its principal valid. Until then, the access cache may just lag behind.
+    pub was_valid: AtomicBool,
+    /// Whether the log has said that its queue is full.
+    pub has_warned: AtomicBool,
+}
+
+/// One pattern of a stored subscription.
+pub struct StoredRoute {
+    /// The subscription.
+    pub filter: Filter,
+    /// The pattern.
+    pub pattern: Pattern,
+    /// The name of its group, if it is shared.
+    pub group: Option<Arc<str>>,
+}
+
+/// One route of one session.
+#[derive(Clone)]
+pub struct Target {
+    /// The session.
+    pub session: Arc<Stored>,
+    route: usize,
+}
+
+impl Target {
+    /// Returns the routes of a session that may queue messages: those with QoS 1 or 2.
+    pub fn all(session: &Arc<Stored>) -> impl Iterator<Item = Target> + '_ {
+        let routes = (0..session.routes.len()).filter(|at| session.routes[*at].filter.qos() > 0);
+        routes.map(|route| Target { session: session.clone(), route })
+    }
+
+    /// Returns the route.
+    pub fn route(&self) -> &StoredRoute {
+        &self.session.routes[self.route]
+    }
+
+    /// Returns whether a channel that matches the pattern is excluded: a leading wildcard does not cover `$…`.
+    pub fn excludes(&self, channel: &str) -> bool {
+        (has_dollar(channel) || is_hubs_own(channel)) && self.route().pattern.as_str().starts_with(['*', '>'])
+    }
+}
+
+/// The cache.
+#[derive(Default)]
+pub struct Index {
+    sessions: HashMap<Key, Arc<Stored>>,
+    root: Node,
+    /// The bytes that each tenant holds.
+    pub usage: Usage,
+    /// The number of sessions that each tenant has.
+    pub counts: Usage,
+    /// The number of connected sessions, by the origin of their server.
+    holders: HashMap<Arc<str>, usize>,
+}
+
+#[derive(Default)]
+struct Node {
+    children: HashMap<Box<str>, Node, foldhash::fast::RandomState>,
+    targets: BTreeMap<(SessionId, usize), Target>,
+}
+
+impl Index {
+    /// Returns the session with a key.
+    pub fn get(&self, key: Key) -> Option<&Arc<Stored>> {
+        self.sessions.get(&key)
+    }
+
+    /// Returns all sessions.
+    pub fn all(&self) -> Vec<Arc<Stored>> {
+        self.sessions.values().cloned().collect()
+    }
+
+    /// Returns the servers that have connected sessions, each with their number.
+    pub fn holders(&self) -> Vec<(Arc<str>, usize)> {
+        self.holders.iter().map(|(origin, count)| (origin.clone(), *count)).collect()
+    }
+
+    /// Returns whether any subscription may queue messages.
+    pub fn has_targets(&self) -> bool {
+        !self.root.children.is_empty()
+    }
+
+    /// Returns the subscriptions with QoS 1 or 2 that cover a channel.
+    pub fn matching(&self, channel: &str) -> Vec<Target> {
+        let mut found = Vec::new();
+        self.root.collect(channel.split('.'), &mut found);
+        found.retain(|target| !target.excludes(channel));
+        found
+    }
+
+    /// Replaces or removes a session, and returns the old one.
+    pub fn put(&mut self, key: Key, new: Option<Arc<Stored>>) -> Option<Arc<Stored>> {
+        let old = self.sessions.remove(&key);
+        if let Some(old) = &old {
+            self.usage.remove(old.owner, old.bytes);
+            self.counts.remove(old.owner, 1);
+            if let Some((holder, count)) = old.holder.as_ref().and_then(|it| self.holders.remove_entry(it)) {
+                self.holders.extend((count > 1).then(|| (holder, count - 1)));
+            }
+            for target in Target::all(old) {
+                self.root
+                    .remove(target.route().pattern.as_str().split('.'), (old.fence.session, target.route));
+            }
+        }
+
+        if let Some(new) = new {
+            self.usage.add(new.owner, new.bytes);
+            self.counts.add(new.owner, 1);
+            if let Some(holder) = &new.holder {
+                *self.holders.entry(holder.clone()).or_default() += 1;
+            }
+            for target in Target::all(&new) {
+                let tokens = new.routes[target.route].pattern.as_str().split('.');
+                let node =
+                    tokens.fold(&mut self.root, |node, token| node.children.entry(token.into()).or_default());
+                node.targets.insert((new.fence.session, target.route), target);
+            }
+            self.sessions.insert(key, new);
+        }
+        old
+    }
+}
+
+impl Node {
+    fn collect(&self, mut tokens: std::str::Split<'_, char>, found: &mut Vec<Target>) {
+        let Some(token) = tokens.next() else { return found.extend(self.targets.values().cloned()) };
+        if let Some(rest) = self.children.get(">") {
+            found.extend(rest.targets.values().cloned());
+        }
+        for child in [token, "*"].into_iter().filter_map(|token| self.children.get(token)) {
+            child.collect(tokens.clone(), found);
+        }
+    }
+
+    fn remove(&mut self, mut tokens: std::str::Split<'_, char>, key: (SessionId, usize)) {
+        let Some(token) = tokens.next() else { return drop(self.targets.remove(&key)) };
+        let Some(child) = self.children.get_mut(token) else { return };
+        child.remove(tokens, key);
+        if child.children.is_empty() && child.targets.is_empty() {
+            self.children.remove(token);
+        }
+    }
+}

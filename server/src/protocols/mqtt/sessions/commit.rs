@@ -1,0 +1,94 @@
+//! Turns buffered writes into statements, and applies the quotas of the queues.
+
+use super::super::buffer::Write;
+use super::super::quota;
+use super::super::record::{job_key, Encoded};
+use hubbub_hub::quota::Tenant;
+use hubbub_shared::limits::{Limits, MAX_SESSION_MESSAGES};
+use hubbub_store::repository::session_queue::{self, Occupancy, Writes};
+use hubbub_store::repository::sessions::{self, SessionId};
+use hubbub_store::{Error, Sql};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
+
+/// A queue of this many bytes is long. Long queues may fill half of the capacity, and short ones three quarters, so that
+/// forgotten sessions do not keep out those in use. A guess.
+const LONG_QUEUE: usize = 64 << 10;
+
+/// What a transaction has refused.
+#[derive(Default)]
+pub struct Outcome {
+    /// The sessions that had no room for a message.
+    pub full: HashSet<SessionId>,
+    /// The stale tokens.
+    pub fenced: HashSet<i64>,
+}
+
+/// Applies writes. It runs on the store's thread.
+pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Outcome, Error> {
+    let mut outcome = Outcome::default();
+    let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
+    // Each payload is decoded once for all its targets.
+    let payloads = writes.iter().map(|write| match write {
+        Write::Enqueue(run) => run.messages.iter().map(|(.., draft)| draft.stored_payload()).collect(),
+        _ => Vec::new(),
+    });
+    let payloads: Vec<Vec<Cow<'_, [u8]>>> = payloads.collect();
+
+    let (mut added, mut updated) = (Vec::new(), Vec::new());
+    for (write, payloads) in writes.iter().zip(&payloads) {
+        match write {
+            Write::Enqueue(run) => {
+                for target in &run.targets {
+                    let filter = &target.route().filter;
+                    for ((id, terms, draft), payload) in run.messages.iter().zip(payloads) {
+                        let content = Some((&*run.channel, draft, Cow::Borrowed(&**payload)));
+                        let encoded =
+                            Encoded::new((*id, filter.number), filter.delivery(terms), content, None);
+                        added.push((target.session.fence.session, encoded));
+                    }
+                }
+            }
+            Write::Progress(fence, progress) => {
+                let encode = |entry| (fence.session, Encoded::of(entry, Some(fence.token)));
+                added.extend(progress.add.iter().map(encode));
+                updated.extend(progress.update.iter().map(encode));
+                let removed = progress.remove.iter().map(|id| job_key(*id));
+                queues.entry(fence.session).or_default().remove.extend(removed);
+            }
+            Write::Change(_, fence, changes, _) => {
+                if !sessions::apply(sql, *fence, changes)? {
+                    outcome.fenced.insert(fence.token);
+                }
+            }
+        }
+    }
+
+    for (session, encoded) in &added {
+        queues.entry(*session).or_default().add.push(encoded.job());
+    }
+    for (session, encoded) in &updated {
+        queues.entry(*session).or_default().update.push((&encoded.key, &encoded.metadata));
+    }
+    session_queue::write(sql, &queues, |session, occupancy, job| {
+        let has_room = has_room(occupancy, job.bytes(), limits);
+        outcome.full.extend((!has_room).then_some(session));
+        has_room
+    })?;
+    Ok(outcome)
+}
+
+/// Returns whether a session's queue may take a message of `bytes`.
+fn has_room(now: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
+    // A connected client has the room that it would have in memory.
+    let fits = if now.is_attached {
+        now.queue.bytes < 2 * limits.max_queue
+    } else {
+        now.queue.jobs < MAX_SESSION_MESSAGES && now.queue.bytes < limits.max_queue
+    };
+    let quarters = if now.queue.bytes + bytes < LONG_QUEUE { 3 } else { 2 };
+    let capacity = quota::capacity(limits) / 4 * quarters;
+    let owner = Tenant::parse(now.owner).unwrap_or_default();
+    fits && now.total_bytes + bytes <= capacity
+        && owner.may_hold(now.owner_bytes + bytes, now.total_bytes, capacity)
+}

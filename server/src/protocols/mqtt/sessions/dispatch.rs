@@ -1,0 +1,248 @@
+//! Passes the messages that this server accepts to the persistent sessions that they match.
+
+use super::super::buffer::{Progress, Run, Write};
+use super::super::filter::NO_LOCAL;
+use super::super::hold::Hold;
+use super::super::index::{Stored, Target};
+use super::super::message::{self, Terms};
+use super::super::queue::Entry;
+use super::super::quota;
+use super::super::record::Key;
+use super::super::session::{is_live_only, STORED};
+use super::Mqtt;
+use crate::translate::Draft;
+use hubbub_hub::{memory, Accepted, Batch, Handler, PublishHook, Subscription, Take};
+use hubbub_shared::access::Kind;
+use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::sessions::{Fence, SessionId};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long messages for absent clients are buffered if no publisher waits for them. A guess.
+const LINGER: Duration = Duration::from_millis(20);
+/// The topic of [`Relayed`] on the mesh.
+const RELAY: &str = "mqtt-relay";
+
+/// Messages for a session that is connected to the receiver, sent over the mesh because the database is failing.
+#[derive(Serialize, Deserialize)]
+struct Relayed {
+    key: String,
+    session: SessionId,
+    entries: Vec<Entry>,
+}
+
+impl PublishHook for Mqtt {
+    #[inline]
+    fn accepted(&self, run: &Accepted<'_>, batch: &mut Batch) -> u64 {
+        if !self.has_targets.load(Ordering::Acquire) {
+            return 0;
+        }
+        let channels = &self.server.hub.channels;
+        let is_served = |target: &Target, group: &str| channels.members(&target.route().pattern, group) > 0;
+        self.dispatch(run, self.select(run.channel, true, is_served, batch), batch)
+    }
+
+    fn assigned(&self, run: &Accepted<'_>, groups: &[&str], batch: &mut Batch) {
+        if !self.has_targets.load(Ordering::Acquire) {
+            return;
+        }
+        // The last member here may have left while the run was on its way.
+        let is_served = |target: &Target, group: &str| {
+            !groups.contains(&group)
+                || self.server.hub.channels.share(&target.route().pattern).groups.contains_key(group)
+        };
+        self.dispatch(run, self.select(run.channel, false, is_served, batch), batch);
+    }
+}
+
+impl Mqtt {
+    pub(super) fn start_dispatch(self: &Arc<Self>) {
+        let _ = self.server.hub.publish_hook.set(self.clone());
+        let this = self.clone();
+        self.server
+            .cluster
+            .peers
+            .on_protocol_message(RELAY, move |_, relayed, batch| this.receive(relayed, batch));
+    }
+
+    /// Returns the subscriptions that get a channel's messages: the unshared ones if `plain`, and the member that has left
+    /// last of each group that is not served by a connected one.
+    fn select(
+        &self,
+        channel: &str,
+        plain: bool,
+        is_served: impl Fn(&Target, &str) -> bool,
+        batch: &mut Batch,
+    ) -> Vec<Target> {
+        if is_live_only(channel) {
+            return Vec::new();
+        }
+        let matching = self.index.read().matching(channel);
+        batch.worked(STORED / 4 * matching.len());
+
+        let (mut targets, mut groups) = (Vec::new(), HashMap::<Arc<str>, Option<Target>>::new());
+        for target in matching.into_iter().filter(|target| self.may_receive(target)) {
+            let (route, session) = (target.route(), &target.session);
+            let Some((name, proxy)) = route.group.as_ref().zip(session.proxy.as_ref()) else {
+                targets.extend(plain.then_some(target));
+                continue;
+            };
+            let group = self.server.queue_group(proxy, &route.pattern, name);
+            let chosen = groups.entry(group.clone()).or_insert_with(|| Some(target.clone()));
+            let rank = |it: &Target| (it.session.left_ms.unwrap_or(i64::MAX), it.session.fence.token);
+            if let Some(best) = chosen {
+                *chosen =
+                    (!is_served(&target, &group)).then(|| std::cmp::max_by_key(best.clone(), target, rank));
+            }
+        }
+        targets.extend(groups.into_values().flatten());
+        targets
+    }
+
+    fn may_receive(&self, target: &Target) -> bool {
+        self.server.access.may_see(
+            Some(&target.session.login),
+            Kind::Channel,
+            target.route().pattern.as_str(),
+        )
+    }
+
+    /// Delivers a run to the targets that are connected here, and buffers it for the others. Returns how many of those the
+    /// hub has not counted as subscribers.
+    fn dispatch(&self, run: &Accepted<'_>, mut targets: Vec<Target>, batch: &mut Batch) -> u64 {
+        if targets.is_empty() {
+            return 0;
+        }
+        let messages = run.items.iter().enumerate();
+        let messages = messages.map(|(n, item)| (run.first_id.after(n), Terms::of(item.headers), item));
+        let messages: Vec<_> = messages.filter(|(_, terms, _)| terms.qos > 0).collect();
+        // Other protocols promise nothing about sessions, so only MQTT publishers wait.
+        let publisher = run.publisher.filter(|client| !messages.is_empty() && client.format().name == "mqtt");
+        let hold = publisher.map(|client| Arc::new(Hold::new(client)));
+
+        targets.retain(|target| {
+            let (filter, id) = (&target.route().filter, target.session.fence.session);
+            let session = self.session(target.session.key);
+            let Some(session) = session.filter(|it| it.fence.is_some_and(|fence| fence.session == id)) else {
+                return true;
+            };
+            let mut state = session.state.lock();
+            let is_own = run.publisher.is_some_and(|client| client.key == session.client.key);
+            if state.has_filter(filter) && !(is_own && filter.has(NO_LOCAL)) {
+                for (id, terms, item) in &messages {
+                    let mut entry = Entry::new((*id, filter.number), filter.delivery(terms));
+                    entry.hold.clone_from(&hold);
+                    session.deliver(&mut state, entry, run.channel, item, batch);
+                }
+            }
+            state.link.is_none()
+        });
+        let absent = targets.iter().filter(|target| !self.is_elsewhere(&target.session)).count();
+        if targets.is_empty() || messages.is_empty() {
+            return absent as u64;
+        }
+
+        let (buffered, capacity) = (self.buffer.bytes(), quota::capacity(&self.server.hub.limits));
+        batch.pressed |= buffered > capacity / 16;
+        if buffered > capacity / 2 || !memory::may_hold(buffered) {
+            hold.inspect(|hold| hold.fail());
+            let refusal =
+                Refusal::new(Code::Storage, "the database does not keep up with persistent sessions");
+            self.log(&targets[0].session.name, &refusal, batch);
+            return 0;
+        }
+
+        batch.worked(messages.iter().map(|(.., item)| STORED / 4 + item.payload.raw().len()).sum());
+        let is_urgent = hold.is_some() || absent < targets.len();
+        let messages = messages.into_iter().map(|(id, terms, item)| (id, terms, Draft::of(item))).collect();
+        let write = Write::Enqueue(Run { channel: run.channel.to_owned(), messages, targets, hold });
+        self.buffer.push(write, batch.now.instant + if is_urgent { Duration::ZERO } else { LINGER });
+        absent as u64
+    }
+
+    /// Returns whether a session is connected to a linked server.
+    pub(super) fn is_elsewhere(&self, session: &Stored) -> bool {
+        session.holder.as_ref().is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
+    }
+
+    /// Sends a run that could not be committed to the servers where its targets are connected, and removes these targets.
+    pub(super) fn relay(&self, run: &mut Run, batch: &mut Batch) {
+        let Run { channel, messages, targets, .. } = run;
+        targets.retain(|target| {
+            let (session, filter) = (&target.session, &target.route().filter);
+            let Some(holder) = session.holder.as_ref().filter(|_| self.is_elsewhere(session)) else {
+                return true;
+            };
+            let entries = messages.iter().map(|(id, terms, draft)| {
+                Entry::new((*id, filter.number), filter.delivery(terms)).with(channel, &draft.item())
+            });
+            let relayed = Relayed {
+                key: session.key.to_string(),
+                session: session.fence.session,
+                entries: entries.collect(),
+            };
+            !self.server.cluster.peers.send_protocol_message(holder, RELAY, &relayed, batch)
+        });
+    }
+
+    fn receive(&self, Relayed { key, session: id, entries }: Relayed, batch: &mut Batch) {
+        let session = Key::parse(&key).and_then(|key| self.session(key));
+        let Some(session) = session.filter(|it| it.fence.is_some_and(|fence| fence.session == id)) else {
+            let progress = Progress { add: entries, ..Progress::default() };
+            return self
+                .buffer
+                .push(Write::Progress(Fence { session: id, token: 0 }, progress), batch.now.instant);
+        };
+        let mut state = session.state.lock();
+        for mut entry in entries {
+            if let Some((channel, draft)) = entry.message.take().as_deref() {
+                session.deliver(&mut state, entry, channel, &draft.item(), batch);
+            }
+        }
+    }
+
+    /// Subscribes a session's proxy to the messages of other servers, which do not know the session if there is no shared
+    /// database.
+    pub(super) fn collect_remote(self: &Arc<Self>, session: &Arc<Stored>, batch: &mut Batch) {
+        let Some(proxy) = session.proxy.as_ref().filter(|_| self.server.engine().is_err()) else { return };
+        for target in Target::all(session).filter(|target| target.route().group.is_none()) {
+            batch.worked(STORED);
+            let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
+            let handler: Arc<dyn Handler> = Arc::new(Collector { mqtt: self.clone(), target });
+            let subscription = Subscription { number, handler: Some(handler), ..Subscription::to(pattern) };
+            let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, batch.now);
+        }
+    }
+}
+
+/// Dispatches the messages of other servers to one target.
+struct Collector {
+    mqtt: Arc<Mqtt>,
+    target: Target,
+}
+
+impl Handler for Collector {
+    fn take<'a>(
+        &self,
+        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        _: Option<u64>,
+        batch: &mut Batch,
+    ) -> Take {
+        let (Collector { mqtt, target }, mut messages) = (self, messages.peekable());
+        let Some(&MessageRef { channel, origin, id, .. }) = messages.peek() else { return Take::First(0, 0) };
+        if mqtt.server.cluster.peers.is_linked(origin)
+            && !is_live_only(channel)
+            && !target.excludes(channel)
+            && mqtt.may_receive(target)
+        {
+            let items: Vec<_> = messages.map(|one| message::item(&one)).collect();
+            let run = Accepted { channel, first_id: id.unwrap_or_default(), items: &items, publisher: None };
+            mqtt.dispatch(&run, vec![target.clone()], batch);
+        }
+        Take::First(0, 0)
+    }
+}

@@ -1,0 +1,431 @@
+//! The task that commits the write-behind buffer, keeps the index current, and follows the queues of connected sessions.
+
+use super::super::buffer::Write;
+use super::super::filter::{Filter, Parsed};
+use super::super::hold::Hold;
+use super::super::index::{filter_bytes, Stored, StoredRoute, SESSION_BYTES};
+use super::super::message::format;
+use super::super::record::Key;
+use super::super::session::STORED;
+use super::super::write::Wire;
+use super::commit::{commit, Outcome};
+use super::{read_queue, Mqtt};
+use crate::engine::{Hint, POLL_INTERVAL};
+use crate::rt;
+use futures::future::{select, Either};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Batch, Farewell, Login, Now, Principal};
+use hubbub_shared::names::ClientName;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::session_queue;
+use hubbub_store::repository::sessions::{self, Change};
+use hubbub_store::Transaction;
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a server or a principal must be unknown here before its sessions are detached or deleted. Links and the access
+/// cache may lag behind. A guess at some polls.
+const GRACE: Duration = Duration::from_secs(4);
+
+impl Mqtt {
+    /// Loads the index and starts the task. Fails with `storage` if the database cannot be read.
+    pub(super) async fn start_sync(self: &Arc<Self>) -> Result<(), Refusal> {
+        let mut task = Task {
+            mqtt: self.clone(),
+            version: 0,
+            is_failing: false,
+            is_stale: false,
+            unconfirmed: Vec::new(),
+            access_stamp: None,
+            suspects: HashMap::new(),
+            missing: HashMap::new(),
+        };
+        task.refresh().await?;
+        rt::spawn(task.run());
+        Ok(())
+    }
+}
+
+struct Task {
+    mqtt: Arc<Mqtt>,
+    /// The version of the table that the index reflects.
+    version: i64,
+    /// Whether the last commit has failed.
+    is_failing: bool,
+    /// Whether the index or a connected session may lack something.
+    is_stale: bool,
+    /// The clients whose subscriptions are committed, and not yet in every server's index.
+    unconfirmed: Vec<Hold>,
+    /// The state of the access rules when all principals were last checked.
+    access_stamp: Option<u64>,
+    /// The sessions whose principal this server has never seen valid, and since when.
+    suspects: HashMap<Key, Instant>,
+    /// The servers that hold sessions and are not linked, and since when.
+    missing: HashMap<Arc<str>, Instant>,
+}
+
+impl Task {
+    async fn run(mut self) {
+        let mqtt = self.mqtt.clone();
+        let (buffer, runtime) = (&mqtt.buffer, mqtt.runtime());
+        let hints = runtime.engine.hints.subscribe(|hint| *hint == Hint::Sessions);
+        let mut poll_at = Instant::now();
+        loop {
+            let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
+            let (waiters, now) = (buffer.take_waiters(), Instant::now());
+            let is_awaited = !waiters.is_empty();
+
+            let mut batch = Batch::new(Now::read());
+            while let Some(key) = buffer.take_dirty(now) {
+                mqtt.session(key).inspect(|session| session.save(self.is_failing, &mut batch));
+                runtime.writer.pace(&mut batch).await;
+            }
+            self.commit_buffer(is_awaited).await;
+
+            if self.is_stale || is_awaited || poll_at <= now {
+                self.is_stale = false;
+                let _ = self.refresh().await;
+            }
+            if is_awaited && !self.is_failing {
+                // The refresh may have closed a connection whose successor waits for its queue.
+                self.commit_buffer(true).await;
+            }
+            drop(waiters);
+            self.confirm_subscriptions();
+
+            self.check_principals().await;
+            if poll_at <= now {
+                self.detach_orphans();
+                poll_at = Instant::now() + POLL_INTERVAL;
+            }
+
+            let deadline = buffer.deadline().map_or(poll_at, |at| at.min(poll_at));
+            if !self.is_stale {
+                let hinted = pin!(hints.next());
+                let woken = rt::before(deadline, select(hinted, woken)).await;
+                self.is_stale = matches!(woken, Some(Either::Left(_)));
+            }
+        }
+    }
+
+    /// Commits the buffer if it is due or `is_forced`.
+    async fn commit_buffer(&mut self, is_forced: bool) {
+        let mqtt = self.mqtt.clone();
+        let engine = &mqtt.runtime().engine;
+        let mut transactions = mqtt.buffer.take_writes((!is_forced).then(Instant::now));
+        while let Some(writes) = transactions.pop_front() {
+            // A connected session survives a crash without an fsync. It is only the power that may fail.
+            let needs_fsync = writes.iter().any(|write| match write {
+                Write::Enqueue(run) => {
+                    run.hold.is_some() && run.targets.iter().any(|target| !mqtt.is_elsewhere(&target.session))
+                }
+                Write::Progress(..) => false,
+                Write::Change(.., hold) => hold.is_some(),
+            });
+            let writes = Arc::new(Mutex::new(writes));
+            let (shared, hub) = (writes.clone(), mqtt.server.hub.clone());
+            let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &hub.limits);
+            let store = &engine.store;
+            let result =
+                if needs_fsync { store.transact(work).await } else { store.transact_relaxed(work).await };
+
+            let writes = std::mem::take(&mut *writes.lock());
+            self.is_failing = result.is_err();
+            match result {
+                Ok(outcome) => self.committed(writes, &outcome),
+                Err(refusal) => {
+                    return self
+                        .failed(writes.into_iter().chain(transactions.into_iter().flatten()), &refusal)
+                }
+            }
+        }
+    }
+
+    fn committed(&mut self, writes: Vec<Write>, outcome: &Outcome) {
+        let (mut is_news, mut batch) = (false, Batch::new(Now::read()));
+        for write in writes {
+            match write {
+                Write::Enqueue(run) => {
+                    for session in run.targets.iter().map(|target| &target.session) {
+                        is_news |= session.holder.is_some();
+                        if outcome.full.contains(&session.fence.session) {
+                            warn_full(session);
+                        }
+                    }
+                }
+                Write::Progress(fence, _) if outcome.full.contains(&fence.session) => {
+                    log::debug!(session = fence.session; "the queue of an MQTT session has no room for its messages in flight");
+                }
+                Write::Progress(..) => {}
+                Write::Change(key, fence, changes, hold) => {
+                    if outcome.fenced.contains(&fence.token) {
+                        self.evict(key, fence.token, &mut batch);
+                    } else if changes.iter().any(Change::is_cached) {
+                        (is_news, self.is_stale) = (true, true);
+                        self.unconfirmed.extend(hold);
+                    }
+                }
+            }
+        }
+
+        let runtime = self.mqtt.runtime();
+        let _ = runtime.writer.hand_over(batch);
+        if is_news {
+            runtime.engine.hints.announce(Hint::Sessions);
+        }
+    }
+
+    /// Refuses the writes that a client waits for, and keeps the others for the next attempt.
+    fn failed(&self, writes: impl Iterator<Item = Write>, refusal: &Refusal) {
+        let (mqtt, mut batch) = (&self.mqtt, Batch::new(Now::read()));
+        let kept = writes.filter_map(|mut write| {
+            let is_kept = match &mut write {
+                Write::Enqueue(run) => {
+                    mqtt.relay(run, &mut batch);
+                    let hold = run.hold.as_ref().filter(|_| !run.targets.is_empty());
+                    hold.inspect(|hold| hold.fail()).is_none() && !run.targets.is_empty()
+                }
+                Write::Progress(_, progress) => {
+                    progress.holds.clear();
+                    true
+                }
+                Write::Change(.., Some(hold)) => {
+                    mqtt.server.hub.close(hold.client(), Farewell::Sent(refusal.clone()), &mut batch);
+                    false
+                }
+                Write::Change(.., None) => true,
+            };
+            is_kept.then_some(write)
+        });
+        mqtt.buffer.retry(kept.collect(), Instant::now() + POLL_INTERVAL);
+        let _ = mqtt.runtime().writer.hand_over(batch);
+    }
+
+    /// Lets `SUBACK` and `UNSUBACK` go once the other servers have applied the change too.
+    fn confirm_subscriptions(&mut self) {
+        if !self.unconfirmed.is_empty() && !self.is_stale {
+            let (mqtt, holds) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
+            rt::spawn(async move {
+                mqtt.await_servers().await;
+                drop(holds);
+            });
+        }
+    }
+
+    /// Applies the changed sessions to the index, and loads what was queued for connected ones.
+    async fn refresh(&mut self) -> Result<(), Refusal> {
+        let mqtt = self.mqtt.clone();
+        let (runtime, since, origin) = (mqtt.runtime(), self.version, mqtt.server.hub.origin.clone());
+        let read = runtime.engine.store.query(Tenant::default().id, move |sql| {
+            Ok((sessions::changes(sql, since)?, session_queue::backlogs(sql, &origin)?))
+        });
+        let (changes, backlogs) = read.await?;
+
+        let mut batch = Batch::new(Now::read());
+        let present: HashSet<_> =
+            changes.rows.iter().filter_map(|row| Key::parse(&row.identity.key)).collect();
+        let deleted: Vec<Key> = if changes.is_snapshot {
+            mqtt.index.read().all().iter().map(|session| session.key).collect()
+        } else {
+            changes.deleted.iter().filter_map(|key| Key::parse(key)).collect()
+        };
+        for key in deleted.into_iter().filter(|key| !present.contains(key)) {
+            self.apply(key, None, changes.version, &mut batch);
+            runtime.writer.pace(&mut batch).await;
+        }
+        for row in changes.rows {
+            let Some(key) = Key::parse(&row.identity.key) else { continue };
+            if changes.is_snapshot || mqtt.stored(key).is_none_or(|known| known.version != row.version) {
+                let stored = self.decode(key, row, &mut batch);
+                self.apply(key, Some(stored), changes.version, &mut batch);
+                runtime.writer.pace(&mut batch).await;
+            }
+        }
+        self.version = changes.version;
+        let _ = runtime.writer.hand_over(batch);
+
+        let behind = backlogs.into_iter().filter_map(|(key, last)| {
+            let session = mqtt.session(Key::parse(&key)?)?;
+            let cursor = session.state.lock().link.as_ref()?.cursor.filter(|cursor| *cursor < last)?;
+            let (fence, tenant) = (session.fence?, session.client.tenant().id);
+            Some((
+                runtime.engine.store.query(tenant, move |sql| read_queue(sql, fence, cursor)),
+                session,
+                last,
+            ))
+        });
+        for (read, session, last) in behind.collect::<Vec<_>>() {
+            let (entries, position) = read.await?;
+            let mut batch = Batch::new(Now::read());
+            session.load(entries, position.max(last), &mut batch);
+            let _ = runtime.writer.hand_over(batch);
+        }
+        Ok(())
+    }
+
+    fn decode(&self, key: Key, row: sessions::Session, batch: &mut Batch) -> Arc<Stored> {
+        let (server, identity) = (&self.mqtt.server, row.identity);
+        let (mut routes, mut bytes) = (Vec::new(), SESSION_BYTES + identity.extra_bytes);
+        for filter in row.subscriptions.into_iter().map(Filter::from) {
+            batch.worked(2 * STORED);
+            bytes += filter_bytes(&filter.text);
+            let Ok(Parsed { group, pattern, parent }) = filter.parse() else { continue };
+            let route = |pattern| StoredRoute { filter: filter.clone(), pattern, group: group.clone() };
+            routes.extend([pattern].into_iter().chain(parent).map(route));
+        }
+
+        batch.worked(2 * STORED);
+        let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
+        let login: Arc<Login> = server.access.login(principal).into();
+        let needs_proxy = server.engine().is_err() || routes.iter().any(|route| route.group.is_some());
+        let proxy = ClientName::parse(&identity.name).ok().filter(|_| needs_proxy).map(|name| {
+            let proxy = server.hub.clients.detached(name, format(Wire::default()), batch.now);
+            proxy.set_login(login.clone());
+            proxy
+        });
+        Arc::new(Stored {
+            key,
+            fence: row.fence,
+            version: row.version,
+            name: identity.name.into(),
+            login,
+            owner: Tenant::parse(&identity.owner).unwrap_or_default(),
+            bytes,
+            holder: identity.holder.map(Arc::from),
+            left_ms: row.left_ms,
+            expiry_s: identity.expiry_s,
+            routes,
+            proxy,
+            // At the start, the access cache is newer than any session whose client has left.
+            was_valid: AtomicBool::new(self.access_stamp.is_none() && row.left_ms.is_some()),
+            has_warned: AtomicBool::new(false),
+        })
+    }
+
+    /// Replaces a session in the index with its state at `version`, and closes a connection that has lost it.
+    fn apply(&mut self, key: Key, new: Option<Arc<Stored>>, version: i64, batch: &mut Batch) {
+        let mqtt = self.mqtt.clone();
+        let old = {
+            let mut index = mqtt.index.write();
+            let old = index.put(key, new.clone());
+            mqtt.has_targets.store(index.has_targets(), Ordering::Release);
+            old
+        };
+        if let Some(new) = &new {
+            mqtt.collect_remote(new, batch);
+            self.check_principal(new, batch.now);
+        }
+        if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref()) {
+            for subscription in proxy.leave().iter().flat_map(|gone| &gone.subscriptions) {
+                batch.worked(STORED);
+                mqtt.server.hub.channels.leave(proxy, subscription);
+            }
+        }
+
+        // Tokens are versions. A connection whose token is newer than what was read is not affected.
+        let Some(fence) = mqtt.session(key).and_then(|session| session.fence) else { return };
+        match new {
+            Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, batch),
+            Some(new) if new.fence == fence && new.holder.is_none() => {
+                let reattach = Change::Reattach(mqtt.server.hub.origin.clone());
+                mqtt.buffer.push(Write::Change(key, fence, vec![reattach], None), batch.now.instant);
+            }
+            None if fence.token <= version => self.evict(key, fence.token, batch),
+            _ => {}
+        }
+    }
+
+    /// Closes the connection with a token that is no longer valid. It has no will, because its client has not failed.
+    fn evict(&self, key: Key, token: i64, batch: &mut Batch) {
+        let session = self.mqtt.session(key).filter(|it| it.fence.is_some_and(|fence| fence.token == token));
+        let Some(session) = session else { return };
+        session.state.lock().will = None;
+        // If its principal was revoked, the client gets that reason.
+        self.mqtt.server.enforce(&session.client, batch);
+        let refusal =
+            Refusal::new(Code::NameTaken, "the session was taken over by another connection, or deleted");
+        self.mqtt.server.hub.close(&session.client, Farewell::Sent(refusal), batch);
+        self.mqtt.leave(&session, batch);
+    }
+
+    /// Deletes the sessions whose principal was revoked.
+    async fn check_principals(&mut self) {
+        let stamp = Some(self.mqtt.server.access.stamp(None));
+        let sessions = if std::mem::replace(&mut self.access_stamp, stamp) == stamp {
+            let due = self.suspects.iter().filter(|(_, since)| since.elapsed() >= GRACE).map(|(key, _)| *key);
+            let due: Vec<Key> = due.collect();
+            let sessions: Vec<_> = due.iter().filter_map(|key| self.mqtt.stored(*key)).collect();
+            self.suspects.retain(|key, _| self.mqtt.stored(*key).is_some());
+            sessions
+        } else {
+            self.mqtt.index.read().all()
+        };
+
+        for part in sessions.chunks(500) {
+            let now = Now::read();
+            part.iter().for_each(|session| self.check_principal(session, now));
+            rt::turn_of_long_work().await;
+        }
+    }
+
+    fn check_principal(&mut self, session: &Stored, now: Now) {
+        if self.mqtt.server.access.check_not_revoked(&session.login.principal, now.unix_ms).is_ok() {
+            session.was_valid.store(true, Ordering::Relaxed);
+        } else if session.was_valid.load(Ordering::Relaxed)
+            || self.suspects.entry(session.key).or_insert(now.instant).elapsed() >= GRACE
+        {
+            let delete = Write::Change(session.key, session.fence, vec![Change::Delete], None);
+            self.mqtt.buffer.push(delete, now.instant);
+        } else {
+            return;
+        }
+        self.suspects.remove(&session.key);
+    }
+
+    /// Starts the expiry of sessions whose server has gone without ending their connections. A server that was only cut off
+    /// reverts this.
+    fn detach_orphans(&mut self) {
+        let (mqtt, now) = (&self.mqtt, Instant::now());
+        let (own, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);
+        let holders = mqtt.index.read().holders();
+        // This server has orphans itself if it did not learn that a claim was committed.
+        let is_missing = |(holder, count): &(Arc<str>, usize)| {
+            if **holder != **own {
+                return !peers.is_linked(holder);
+            }
+            let connected = mqtt.connected.lock().values().filter(|session| session.fence.is_some()).count();
+            *count > connected && mqtt.opening.load(Ordering::Relaxed) == 0
+        };
+        let since = |(holder, _): (Arc<str>, usize)| {
+            let since = self.missing.get(&holder).copied().unwrap_or(now);
+            (holder, since)
+        };
+        self.missing = holders.into_iter().filter(is_missing).map(since).collect();
+        if self.is_failing || self.missing.values().all(|since| now - *since < GRACE) {
+            return;
+        }
+
+        let sessions = mqtt.index.read().all();
+        for session in sessions {
+            let since = session.holder.as_ref().and_then(|holder| self.missing.get(holder));
+            let is_here = mqtt.session(session.key).is_some_and(|it| it.fence == Some(session.fence));
+            if since.is_some_and(|since| now - *since >= GRACE) && !is_here {
+                let detach =
+                    Change::Detach { expiry_s: session.expiry_s.max(GRACE.as_secs() as u32), will: None };
+                mqtt.buffer.push(Write::Change(session.key, session.fence, vec![detach], None), now);
+            }
+        }
+        self.missing.retain(|_, since| now - *since < GRACE);
+    }
+}
+
+/// Logs that messages are dropped, once each time that the client is away.
+fn warn_full(session: &Stored) {
+    if !session.has_warned.swap(true, Ordering::Relaxed) {
+        log::warn!(client = &*session.name; "the queue of an MQTT session is full; new messages are dropped");
+    }
+}

@@ -1,0 +1,155 @@
+//! The undelivered messages of MQTT sessions, as keyed jobs of one durable queue per session.
+//!
+//! A session has one consumer, which its fencing token selects, so its jobs need no leases. The consumer reads them with a
+//! cursor instead: a job's due time is its position, which is assigned in commit order.
+
+use super::lock_hub;
+use super::queue::{self, Job, NewJob, QueueId, Usage};
+use crate::{Error, Param, Sql};
+use std::collections::{BTreeMap, HashMap};
+
+/// The changes to one session's queue. They are applied in the order of the fields.
+#[derive(Debug, Default)]
+pub struct Writes<'a> {
+    /// New jobs, with keys.
+    pub add: Vec<NewJob<'a>>,
+    /// The keys of jobs, and their new metadata.
+    pub update: Vec<(&'a str, &'a str)>,
+    /// The keys of delivered jobs.
+    pub remove: Vec<String>,
+}
+
+/// What is stored already when a job is about to be added.
+#[derive(Debug)]
+pub struct Occupancy<'a> {
+    /// The tenant that the session is charged to.
+    pub owner: &'a str,
+    /// Whether the session has a connection.
+    pub is_attached: bool,
+    /// The size of its queue.
+    pub queue: Usage,
+    /// The bytes in all queues of its owner.
+    pub owner_bytes: usize,
+    /// The bytes in the queues of all sessions.
+    pub total_bytes: usize,
+}
+
+/// Applies the writes of several sessions, and ignores those that are gone. `admit` gets each new job with its session, and
+/// returns false to drop it.
+pub fn write(
+    sql: &mut dyn Sql,
+    writes: &BTreeMap<QueueId, Writes<'_>>,
+    mut admit: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
+) -> Result<(), Error> {
+    if writes.is_empty() {
+        return Ok(());
+    }
+    lock_hub(sql)?;
+    let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
+            coalesce(bytes, 0), (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage)
+        FROM mqtt_session LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner WHERE id = ANY($1)";
+    let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
+
+    let (mut growth, mut total_growth, mut counters) = (HashMap::<&str, i64>::new(), 0, Vec::new());
+    for row in &sessions {
+        let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
+        let (Writes { add, update, remove }, owner_growth) = (&writes[&id], growth.entry(owner).or_default());
+        let before = Usage { jobs: row.get(3)?, bytes: row.get(4)? };
+        let mut now = Occupancy {
+            owner,
+            is_attached: row.get(2)?,
+            queue: before,
+            owner_bytes: (row.get::<i64>(6)? + *owner_growth).max(0) as usize,
+            total_bytes: (row.get::<i64>(7)? + total_growth).max(0) as usize,
+        };
+
+        let mut jobs = Vec::new();
+        for job in add {
+            if admit(id, &now, job) {
+                position += 1;
+                now.queue = Usage { jobs: now.queue.jobs + 1, bytes: now.queue.bytes + job.bytes() };
+                now.owner_bytes += job.bytes();
+                now.total_bytes += job.bytes();
+                jobs.push(NewJob { due_ms: Some(position), ..*job });
+            }
+        }
+        if jobs.is_empty() && update.is_empty() && remove.is_empty() {
+            continue;
+        }
+        queue::enqueue(sql, id, &jobs)?;
+
+        let rows = update.iter().map(|(key, text)| vec![Param::Int(id), Param::Text(key), Param::Text(text)]);
+        sql.execute_many(
+            "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2",
+            &rows.collect::<Vec<_>>(),
+        )?;
+        let (mut queued, mut bytes) = (now.queue.jobs as i64, now.queue.bytes as i64);
+        if !remove.is_empty() {
+            let delete = "DELETE FROM job WHERE queue = $1 AND key = ANY($2) RETURNING bytes";
+            for removed in sql.query(delete, &[&id, remove])? {
+                queued -= 1;
+                bytes -= removed.get::<i64>(0)?;
+            }
+        }
+
+        let bytes = bytes.max(0);
+        *owner_growth += bytes - before.bytes as i64;
+        total_growth += bytes - before.bytes as i64;
+        counters.push([id, queued.max(0), bytes, position].map(Param::Int).to_vec());
+    }
+
+    let update = "UPDATE mqtt_session SET queued = $2, queued_bytes = $3, last_position = $4 WHERE id = $1";
+    sql.execute_many(update, &counters)?;
+    growth.into_iter().try_for_each(|(owner, bytes)| charge(sql, owner, bytes))
+}
+
+/// Returns a session's jobs after a position, in order. [`Job::due_ms`] is the position of each.
+pub fn read(sql: &mut dyn Sql, session: QueueId, after: i64) -> Result<Vec<Job>, Error> {
+    queue::list(sql, session, (after, i64::MAX), usize::MAX)
+}
+
+/// Returns the key and the last position of each session that has jobs and is connected to the server run `holder`.
+pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<(String, i64)>, Error> {
+    let select = "SELECT key, last_position FROM mqtt_session WHERE holder = $1 AND queued > 0";
+    sql.query(select, &[&holder])?.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+}
+
+/// Updates the counters of the sessions whose jobs are about to be deleted with a channel.
+pub(super) fn discount_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let select = "SELECT mqtt_session.id, mqtt_session.owner, count(*), CAST(sum(bytes) AS BIGINT)
+        FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
+        GROUP BY mqtt_session.id, mqtt_session.owner";
+    for row in sql.query(select, &[&channel])? {
+        let update =
+            "UPDATE mqtt_session SET queued = queued - $2, queued_bytes = queued_bytes - $3 WHERE id = $1";
+        sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
+        charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
+    }
+    Ok(())
+}
+
+/// Recounts a session's queue, and charges it to `owner`. A write that is repeated after an unconfirmed commit counts twice
+/// until then.
+pub(super) fn recount(sql: &mut dyn Sql, session: QueueId, owner: &str) -> Result<(), Error> {
+    let old = sql.query_one("SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1", &[&session])?;
+    charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
+    let update = "UPDATE mqtt_session SET queued = (SELECT count(*) FROM job WHERE queue = $1),
+            queued_bytes = (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
+        WHERE id = $1 RETURNING queued_bytes";
+    let bytes = sql.query_one(update, &[&session])?.get(0)?;
+    charge(sql, owner, bytes)
+}
+
+/// Adds to the bytes that an owner has in all its sessions' queues.
+pub(super) fn charge(sql: &mut dyn Sql, owner: &str, bytes: i64) -> Result<(), Error> {
+    if bytes == 0 {
+        return Ok(());
+    }
+    let upsert = "INSERT INTO mqtt_usage (owner, bytes) VALUES ($1, $2)
+        ON CONFLICT (owner) DO UPDATE SET bytes = mqtt_usage.bytes + $2 RETURNING bytes";
+    if sql.query_one(upsert, &[&owner, &bytes])?.get::<i64>(0)? <= 0 {
+        sql.execute("DELETE FROM mqtt_usage WHERE owner = $1", &[&owner])?;
+    }
+    Ok(())
+}

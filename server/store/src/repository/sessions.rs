@@ -1,0 +1,424 @@
+//! Persistent MQTT sessions: their subscriptions, QoS 2 state and timers. [`super::session_queue`] has their messages.
+//!
+//! Each connection gets a fencing token, which invalidates the writes of earlier connections.
+
+use super::feed::{self, Changes, Version};
+use super::queue::{self, Lease, NewJob, QueueId};
+use super::{lock_hub, session_queue};
+use crate::{Error, Row, Sql};
+use std::collections::HashMap;
+
+pub(super) const FEED: &str = "sessions";
+/// The name of the queue with the timers of all sessions.
+pub const TIMERS: &str = "mqtt/timers";
+/// The bytes that a received packet id is charged. An estimate of its row and index entry.
+pub const PACKET_BYTES: usize = 32;
+
+/// The id of a session and of its queue. It is never reused.
+pub type SessionId = QueueId;
+
+/// The right of one connection to change a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fence {
+    /// The session.
+    pub session: SessionId,
+    /// The fencing token.
+    pub token: i64,
+}
+
+/// Who uses a session.
+#[derive(Debug, Clone, Default)]
+pub struct Identity {
+    /// Identifies the session: a hash of the account and the client id.
+    pub key: String,
+    /// The client id. It is empty for an imported session until its client returns.
+    pub client_id: String,
+    /// The client's name in the hub.
+    pub name: String,
+    /// The principal of the latest connection, as JSON.
+    pub principal: String,
+    /// The tenant that the session is charged to.
+    pub owner: String,
+    /// The bytes that are charged for its will and its packet ids.
+    pub extra_bytes: usize,
+    /// The origin of the server run that has its connection.
+    pub holder: Option<String>,
+    /// For how many seconds it outlives a connection.
+    pub expiry_s: u32,
+}
+
+/// A stored session.
+#[derive(Debug, Clone)]
+pub struct Session {
+    /// Its id and its current token.
+    pub fence: Fence,
+    /// The version of its latest change.
+    pub version: i64,
+    /// Who uses it.
+    pub identity: Identity,
+    /// When its last connection ended, in milliseconds since the Unix epoch.
+    pub left_ms: Option<i64>,
+    /// The number of its undelivered messages.
+    pub queued: u64,
+    /// Its subscriptions, in the order of their numbers.
+    pub subscriptions: Vec<Subscription>,
+}
+
+/// A subscription of a session.
+#[derive(Debug, Clone)]
+pub struct Subscription {
+    /// Identifies it within the session.
+    pub number: u64,
+    /// The topic filter.
+    pub filter: String,
+    /// The byte of subscription options (MQTT 5.0, section 3.8.3.1).
+    pub options: u16,
+    /// The subscription identifier, or 0.
+    pub identifier: u32,
+    /// Whether it has not had all its retained messages yet.
+    pub lacks_retained: bool,
+}
+
+/// A change of a session.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// Adds or replaces a subscription.
+    Subscribe(Subscription),
+    /// Deletes the subscription with this number.
+    Unsubscribe(u64),
+    /// Records that all subscriptions have had their retained messages.
+    RetainedSent,
+    /// Records the packet id of a message with QoS 2.
+    Receive(u16),
+    /// Forgets such a packet id.
+    Release(u16),
+    /// Ends the connection, and starts the timers.
+    Detach {
+        /// The seconds until the session expires. With 0, it is deleted at once.
+        expiry_s: u32,
+        /// The delay of the will in seconds, and the will as text for [`Timer::Will`].
+        will: Option<(u32, String)>,
+    },
+    /// Reverts [`Change::Detach`], after another server has taken this holder for dead.
+    Reattach(String),
+    /// Deletes the session.
+    Delete,
+}
+
+impl Change {
+    /// Returns whether servers cache what it changes. They do not cache packet ids, so QoS 2 writes one small row.
+    pub fn is_cached(&self) -> bool {
+        !matches!(self, Change::Receive(_) | Change::Release(_) | Change::RetainedSent)
+    }
+}
+
+/// A connection's claim on a session.
+#[derive(Debug, Clone)]
+pub struct Attach {
+    /// The new connection.
+    pub identity: Identity,
+    /// The stored session on which the caller has based its decision.
+    pub expected: Option<Fence>,
+    /// Whether that session is discarded.
+    pub is_clean: bool,
+}
+
+/// The result of [`attach`].
+#[derive(Debug, Default)]
+pub struct Attached {
+    /// The new token, unless the connection needs no stored session.
+    pub fence: Option<Fence>,
+    /// Whether an earlier session was resumed.
+    pub is_resumed: bool,
+    /// Its subscriptions, in the order of their numbers.
+    pub subscriptions: Vec<Subscription>,
+    /// Its unreleased packet ids.
+    pub received: Vec<u16>,
+    /// The delayed will of a discarded session, which the caller must publish.
+    pub will: Option<String>,
+}
+
+/// What a job of the queue [`TIMERS`] stands for.
+#[derive(Debug)]
+pub enum Timer<'a> {
+    /// A session has expired. Call [`expire`].
+    Expiry(SessionId),
+    /// A delayed will is due.
+    Will(&'a str),
+}
+
+impl Timer<'_> {
+    /// Interprets a claimed job.
+    pub fn of(job: &queue::Job) -> Timer<'_> {
+        let session = job.key.as_deref().and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
+        session.map_or(Timer::Will(&job.metadata), Timer::Expiry)
+    }
+}
+
+/// Creates, resumes or discards a session for a new connection. Returns `None` if the stored one is not as expected.
+pub fn attach(sql: &mut dyn Sql, claim: &Attach) -> Result<Option<Attached>, Error> {
+    let (version, new) = (feed::advance(sql, FEED)?, &claim.identity);
+    let select = "SELECT id, token, coalesce(left_ms + 1000 * expiry_s <= now_ms(), false)
+        FROM mqtt_session WHERE key = $1";
+    let row = sql.query_opt(select, &[&new.key])?;
+    let found = row.as_ref().map(fence).transpose()?;
+    if found.is_some() && found != claim.expected {
+        return Ok(None);
+    }
+
+    let is_over = claim.is_clean || row.map_or(Ok(true), |row| row.get(2))?;
+    let timers = queue::open(sql, TIMERS)?;
+    let will = queue::get(sql, timers, &will_key(&new.key))?;
+    queue::cancel(sql, timers, &will_key(&new.key))?;
+    let mut attached =
+        Attached { will: will.filter(|_| is_over).map(|job| job.metadata), ..Attached::default() };
+
+    let id = match found.filter(|_| !is_over) {
+        Some(Fence { session, .. }) => {
+            queue::cancel(sql, timers, &expiry_key(session))?;
+            let select = "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
+                WHERE session = $1 ORDER BY number";
+            attached.subscriptions =
+                sql.query(select, &[&session])?.iter().map(subscription).collect::<Result<_, _>>()?;
+            let received = sql.query("SELECT packet FROM mqtt_received WHERE session = $1", &[&session])?;
+            attached.received = received.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+            attached.is_resumed = true;
+            session_queue::recount(sql, session, &new.owner)?;
+            session
+        }
+        None => {
+            if let Some(old) = found {
+                remove(sql, version, old.session)?;
+            }
+            if new.expiry_s == 0 {
+                return Ok(Some(attached));
+            }
+            queue::open(sql, &format!("mqtt/session/{}", new.key))?
+        }
+    };
+
+    let upsert = "INSERT INTO mqtt_session
+            (id, key, version, token, client_id, name, principal, owner, extra_bytes, holder, expiry_s)
+        VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (id) DO UPDATE
+        SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7, extra_bytes = $8,
+            holder = $9, expiry_s = $10, left_ms = NULL";
+    let Identity { key, client_id, name, principal, owner, extra_bytes, holder, expiry_s } = new;
+    let extra_bytes = extra_bytes + PACKET_BYTES * attached.received.len();
+    let number = version.number;
+    sql.execute(
+        upsert,
+        &[&id, key, &number, client_id, name, principal, owner, &extra_bytes, holder, expiry_s],
+    )?;
+    attached.fence = Some(Fence { session: id, token: number });
+    Ok(Some(attached))
+}
+
+/// Applies changes in order. Returns false, and changes nothing, if the token is stale or the session is gone.
+pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool, Error> {
+    lock_hub(sql)?;
+    let id = fence.session;
+    let select = "SELECT key FROM mqtt_session WHERE id = $1 AND token = $2";
+    let Some(row) = sql.query_opt(select, &[&id, &fence.token])? else { return Ok(false) };
+
+    let version = changes.iter().any(Change::is_cached).then(|| feed::advance(sql, FEED)).transpose()?;
+    if let Some(version) = version {
+        sql.execute("UPDATE mqtt_session SET version = $2 WHERE id = $1", &[&id, &version.number])?;
+    }
+
+    for change in changes {
+        match change {
+            Change::Subscribe(Subscription { number, filter, options, identifier, lacks_retained }) => {
+                let upsert = "INSERT INTO mqtt_subscription (session, number, filter, options, identifier, lacks_retained)
+                    VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT (session, number) DO UPDATE
+                    SET filter = $3, options = $4, identifier = $5, lacks_retained = $6";
+                sql.execute(upsert, &[&id, number, filter, options, identifier, lacks_retained])?;
+            }
+            Change::Unsubscribe(number) => {
+                sql.execute(
+                    "DELETE FROM mqtt_subscription WHERE session = $1 AND number = $2",
+                    &[&id, number],
+                )?;
+            }
+            Change::RetainedSent => {
+                let update =
+                    "UPDATE mqtt_subscription SET lacks_retained = false WHERE session = $1 AND lacks_retained";
+                sql.execute(update, &[&id])?;
+            }
+            Change::Receive(packet) => {
+                let insert =
+                    "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+                sql.execute(insert, &[&id, packet])?;
+            }
+            Change::Release(packet) => {
+                sql.execute("DELETE FROM mqtt_received WHERE session = $1 AND packet = $2", &[&id, packet])?;
+            }
+            Change::Detach { expiry_s: 0, .. } | Change::Delete => {
+                return version.map_or(Ok(false), |version| remove(sql, version, id));
+            }
+            Change::Detach { expiry_s, will } => detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?,
+            Change::Reattach(holder) => {
+                sql.execute(
+                    "UPDATE mqtt_session SET holder = $2, left_ms = NULL WHERE id = $1",
+                    &[&id, holder],
+                )?;
+                let timers = queue::open(sql, TIMERS)?;
+                queue::cancel(sql, timers, &expiry_key(id))?;
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Deletes the session of a claimed [`Timer::Expiry`], unless its client has returned meanwhile.
+pub fn expire(sql: &mut dyn Sql, session: SessionId, lease: Lease) -> Result<(), Error> {
+    lock_hub(sql)?;
+    if queue::ack(sql, &[lease])? == [true] {
+        delete(sql, session)?;
+    }
+    Ok(())
+}
+
+/// Deletes a session, whoever has it. Returns whether it existed.
+pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
+    let version = feed::advance(sql, FEED)?;
+    remove(sql, version, session)
+}
+
+/// Returns the id and the token of the session with a key, and when its client left.
+pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
+    let row = sql.query_opt("SELECT id, token, left_ms FROM mqtt_session WHERE key = $1", &[&key])?;
+    row.map(|row| Ok((fence(&row)?, row.get(2)?))).transpose()
+}
+
+/// Moves the end of a detached session's last connection, and its timers, to an earlier time.
+pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) -> Result<(), Error> {
+    sql.execute("UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1", &[&session, &by_ms])?;
+    let (timers, keys) = (queue::open(sql, TIMERS)?, vec![expiry_key(session), will_key(key)]);
+    let update = "UPDATE job SET due_ms = due_ms - $3 WHERE queue = $1 AND key = ANY($2)";
+    sql.execute(update, &[&timers, &keys, &by_ms]).map(drop)
+}
+
+/// The columns that [`with_subscriptions`] expects.
+macro_rules! select_sessions {
+    ($rest:literal) => {
+        concat!(
+            "SELECT id, token, version, key, client_id, name, principal, owner, extra_bytes, holder, expiry_s, left_ms,
+                queued FROM mqtt_session ",
+            $rest
+        )
+    };
+}
+
+/// Returns the changes after a version. Deletions are reported by key. Version 0 is the empty table.
+pub fn changes(sql: &mut dyn Sql, since: i64) -> Result<Changes<Session>, Error> {
+    feed::changes(sql, FEED, since, |sql, after| {
+        let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
+        with_subscriptions(sql, &rows)
+    })
+}
+
+/// Lists at most `limit` sessions in the order of their ids: all, or those with a client id or a name.
+pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<Session>, Error> {
+    let select = select_sessions!(
+        "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
+    );
+    let rows = sql.query(select, &[&name, &limit])?;
+    with_subscriptions(sql, &rows)
+}
+
+fn detach(
+    sql: &mut dyn Sql,
+    id: SessionId,
+    key: &str,
+    expiry_s: u32,
+    will: Option<&(u32, String)>,
+) -> Result<(), Error> {
+    let update = "UPDATE mqtt_session SET holder = NULL, left_ms = now_ms(), expiry_s = $2,
+            extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
+        WHERE id = $1 RETURNING left_ms";
+    let will_bytes = will.map_or(0, |(_, will)| will.len());
+    let left_ms: i64 = sql.query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?.get(0)?;
+
+    let (expiry_key, will_key) = (expiry_key(id), will_key(key));
+    let after = |seconds: u32| Some(left_ms + 1000 * i64::from(seconds.min(expiry_s)));
+    let mut jobs = vec![NewJob { key: Some(&expiry_key), due_ms: after(expiry_s), ..NewJob::default() }];
+    if let Some((delay_s, will)) = will {
+        jobs.push(NewJob {
+            key: Some(&will_key),
+            due_ms: after(*delay_s),
+            metadata: will,
+            ..NewJob::default()
+        });
+    }
+    let timers = queue::open(sql, TIMERS)?;
+    queue::enqueue(sql, timers, &jobs)
+}
+
+/// Deletes a session with its queue. Its delayed will becomes due (MQTT 5.0, section 3.1.3.2.2).
+fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
+    let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes";
+    let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
+    let key = row.get(0)?;
+    session_queue::charge(sql, row.get(1)?, -row.get::<i64>(2)?)?;
+    queue::delete(sql, id)?;
+
+    let timers = queue::open(sql, TIMERS)?;
+    queue::cancel(sql, timers, &expiry_key(id))?;
+    let hasten = "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
+    sql.execute(hasten, &[&timers, &will_key(key)])?;
+    version.log_deletions(sql, &[(key, version.now_ms)])?;
+    Ok(true)
+}
+
+fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row]) -> Result<Vec<Session>, Error> {
+    let ids = rows.iter().map(|row| row.get(0)).collect::<Result<Vec<i64>, _>>()?;
+    let select = "SELECT number, filter, options, identifier, lacks_retained, session FROM mqtt_subscription
+        WHERE session = ANY($1) ORDER BY session, number";
+    let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
+    for row in sql.query(select, &[&ids])? {
+        subscriptions.entry(row.get(5)?).or_default().push(subscription(&row)?);
+    }
+
+    let session = |row: &Row| {
+        Ok(Session {
+            fence: fence(row)?,
+            version: row.get(2)?,
+            identity: Identity {
+                key: row.get(3)?,
+                client_id: row.get(4)?,
+                name: row.get(5)?,
+                principal: row.get(6)?,
+                owner: row.get(7)?,
+                extra_bytes: row.get(8)?,
+                holder: row.get(9)?,
+                expiry_s: row.get(10)?,
+            },
+            left_ms: row.get(11)?,
+            queued: row.get(12)?,
+            subscriptions: subscriptions.remove(&row.get::<i64>(0)?).unwrap_or_default(),
+        })
+    };
+    rows.iter().map(session).collect()
+}
+
+fn fence(row: &Row) -> Result<Fence, Error> {
+    Ok(Fence { session: row.get(0)?, token: row.get(1)? })
+}
+
+fn subscription(row: &Row) -> Result<Subscription, Error> {
+    Ok(Subscription {
+        number: row.get(0)?,
+        filter: row.get(1)?,
+        options: row.get(2)?,
+        identifier: row.get(3)?,
+        lacks_retained: row.get(4)?,
+    })
+}
+
+fn expiry_key(session: SessionId) -> String {
+    format!("expiry/{session}")
+}
+
+fn will_key(key: &str) -> String {
+    format!("will/{key}")
+}
