@@ -18,7 +18,7 @@ enum Step {
     AppendAgain { channel: usize, back: usize },
     Save { channel: usize, count: usize, skipped: u64 },
     Trim { channel: usize, messages: u64, bytes: u64 },
-    Set { channel: usize, topic: Option<String>, keep: Option<Keep> },
+    Set { channel: usize, topic: String, keep: Option<Keep> },
     Delete { channel: usize },
     Forget { channel: usize },
     DeleteMessage { channel: usize, back: usize },
@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(channel, count, skipped)| Step::Save { channel, count, skipped }),
         2 => (channel(), 0..30u64, 0..2_000u64)
             .prop_map(|(channel, messages, bytes)| Step::Trim { channel, messages, bytes }),
-        2 => (channel(), proptest::option::of(".{0,9}"), proptest::option::of(keep))
+        2 => (channel(), ".{0,9}", proptest::option::of(keep))
             .prop_map(|(channel, topic, keep)| Step::Set { channel, topic, keep }),
         1 => channel().prop_map(|channel| Step::Delete { channel }),
         1 => channel().prop_map(|channel| Step::Forget { channel }),
@@ -104,6 +104,10 @@ impl Known {
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     channels: BTreeMap<usize, Known>,
+    /// The last sequence number of each channel that was appended to.
+    durable_seqs: BTreeMap<usize, u64>,
+    /// The time of the last topic or deletion, in milliseconds.
+    clock_ms: i64,
     last_place: u64,
 }
 
@@ -115,14 +119,18 @@ impl Model {
             *place += 3_001;
             *place
         };
+        self.clock_ms += 1;
+        let at_ms = NOW_MS + self.clock_ms;
         match *step {
             Step::Append { channel, count, floor } => {
                 let known = self.channels.entry(channel).or_default();
                 for _ in 0..count {
-                    let message = Message::new(next_place(), known.last_seq.max(floor) + 1);
+                    let durable_seq = self.durable_seqs.entry(channel).or_insert(known.last_seq);
+                    *durable_seq = floor.max(*durable_seq) + 1;
+                    let message = Message::new(next_place(), *durable_seq);
                     let seq = transaction.append(CHANNELS[channel], floor, &message.record()).unwrap();
                     assert_eq!(seq, message.seq);
-                    (known.last_seq, known.published) = (seq, known.published + 1);
+                    (known.last_seq, known.published) = (known.last_seq.max(seq), known.published + 1);
                     self.last_place = message.place;
                     known.messages.push(message);
                 }
@@ -151,7 +159,9 @@ impl Model {
                 transaction.trim(CHANNELS[channel], messages, bytes).unwrap();
                 let Some(known) = self.channels.get_mut(&channel) else { return };
                 let is_near = |count: u64, limit: u64| count <= limit + limit / 4;
-                if is_near(known.messages.len() as u64, messages) && is_near(known.bytes(), bytes) {
+                if known.keep.is_some()
+                    || is_near(known.messages.len() as u64, messages) && is_near(known.bytes(), bytes)
+                {
                     return;
                 }
                 while known.messages.len() as u64 > messages || known.bytes() > bytes {
@@ -160,22 +170,32 @@ impl Model {
             }
             Step::Set { channel, ref topic, keep } => {
                 let known = self.channels.entry(channel).or_default();
-                (known.stays, known.topic, known.keep) = (true, topic.clone(), keep);
+                let topic = Some(Topic { text: topic, by: "bob", at_ms });
+                // A server knows the stored retention before it removes it.
+                if known.keep.is_some() {
+                    let stored =
+                        Channel { name: CHANNELS[channel], topic, keep: known.keep, ..Channel::default() };
+                    transaction.set_channel(&stored).unwrap();
+                }
+                (known.stays, known.topic, known.keep) =
+                    (true, topic.map(|topic| topic.text.to_owned()), keep);
                 known.deleted_ms = None;
-                let topic = topic.as_deref().map(|text| Topic { text, by: "bob", at_ms: 3 });
                 let channel =
                     Channel { name: CHANNELS[channel], stays: true, topic, keep, ..Channel::default() };
                 transaction.set_channel(&channel).unwrap();
             }
             Step::Delete { channel } => {
-                transaction.delete_channel(CHANNELS[channel], NOW_MS).unwrap();
+                transaction.delete_channel(CHANNELS[channel], at_ms).unwrap();
                 let last_seq = self.channels.get(&channel).map_or(0, |known| known.last_seq);
-                let deleted = Known { last_seq, deleted_ms: Some(NOW_MS), ..Known::default() };
+                let deleted = Known { last_seq, deleted_ms: Some(at_ms), ..Known::default() };
                 self.channels.insert(channel, deleted);
             }
             Step::Forget { channel } => {
                 transaction.forget_channel(CHANNELS[channel]).unwrap();
-                self.channels.remove(&channel);
+                if self.channels.get(&channel).is_some_and(|known| !known.stays && known.keep.is_none()) {
+                    self.channels.remove(&channel);
+                    self.durable_seqs.remove(&channel);
+                }
             }
             Step::DeleteMessage { channel, back } => {
                 let messages = self.channels.get_mut(&channel).map(|known| &mut known.messages);
