@@ -10,9 +10,9 @@ mod port_holder;
 mod shutdown;
 mod status;
 
-pub use database::{backup, check_database};
+pub use database::{backup, check_database, rotate_secret};
 pub use hubbub_shared::run::Serving;
-pub use migrate::{migrate_from, migrate_to};
+pub use migrate::{merge, migrate_from, migrate_to};
 pub use pid_file::PidFile;
 pub use port_holder::port_holder;
 pub use shutdown::shutdown;

@@ -32,6 +32,7 @@ fn main() -> ExitCode {
         }
         Some(("backup", options)) => backup(&matches, &around, options),
         Some(("migrate", options)) => migrate(&matches, &around, options),
+        Some(("rotate-secret", _)) => rotate_secret(&matches, &around),
         Some(("check", options)) => check(&matches, &around, options.get_flag("json")),
         Some(("status", options)) => status(&matches, &around, options.get_flag("json")),
         Some(("shutdown", options)) => shutdown(&matches, &around, options),
@@ -125,13 +126,25 @@ fn backup(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> 
 }
 
 fn migrate(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
-    let config = config::load(matches, around)?.config;
-    let way = if options.contains_id("to") { "to" } else { "from" };
+    let (wanted, out) = (config::find(matches, around)?, &mut io::stdout().lock());
     // Not by the command line parser, whose errors would show the password.
-    let store = options.get_one::<String>(way).expect("one of the two is required");
-    let store = store.parse().map_err(|why| anyhow::anyhow!("--{way}: {why}"))?;
-    let migrate = if way == "to" { control::migrate_to } else { control::migrate_from };
-    migrate(&store, &config.data_dir.value, &config.name.value, &mut io::stdout().lock()).map(|()| 0)
+    let address = |way| {
+        let address = options.get_one::<String>(way).map(|url| url.parse());
+        address.transpose().map_err(|why| anyhow::anyhow!("--{way}: {why}"))
+    };
+    if let Some(store) = address("from")? {
+        return control::migrate_from(&wanted, &store, out).map(|()| 0);
+    }
+
+    let store = address("to")?;
+    let sources: Vec<PathBuf> = options.get_many("directory").into_iter().flatten().cloned().collect();
+    let home = control::merge(&wanted, &sources, out)?;
+    store.map_or(Ok(()), |store| control::migrate_to(&wanted, &home, &store, out)).map(|()| 0)
+}
+
+fn rotate_secret(matches: &ArgMatches, around: &Surroundings) -> anyhow::Result<u8> {
+    let store = config::load(matches, around)?.config.store;
+    control::rotate_secret(&config::find(matches, around)?, store.postgres(), &mut io::stdout().lock())
 }
 
 fn status(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {

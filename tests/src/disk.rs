@@ -42,6 +42,11 @@ impl Disk {
         self.folder.path()
     }
 
+    /// Returns the address of the database, if it is PostgreSQL.
+    pub fn postgres_url(&self) -> Option<&str> {
+        self.database.as_ref().map(|(_, url)| url.as_str())
+    }
+
     /// An empty one of the same kind.
     pub fn another(&self) -> Disk {
         let store = if self.database.is_some() { Store::Postgres } else { Store::Sqlite };
@@ -76,7 +81,7 @@ impl Disk {
         match &self.database {
             Some((_, url)) => {
                 let address = url.parse().expect("the address is valid");
-                Box::new(hubbub_store::Postgres::open(address, name, None).expect("the database opens"))
+                Box::new(hubbub_store::Postgres::open(address, name).expect("the database opens"))
             }
             None => Box::new(hubbub_store::Sqlite::open(self.path()).expect("the database opens")),
         }

@@ -114,6 +114,11 @@ impl Builder {
         self
     }
 
+    /// Omits `--data-dir`, and sets `XDG_DATA_HOME` instead.
+    pub fn default_data_dir(self, home: &Path) -> Self {
+        self.env("XDG_DATA_HOME", &home.to_string_lossy())
+    }
+
     /// Starts it through another program, which must exec it (`ip netns exec NAME`).
     pub fn within<S: Into<String>>(mut self, program: impl IntoIterator<Item = S>) -> Self {
         self.within = program.into_iter().map(Into::into).collect();
@@ -160,7 +165,10 @@ impl Builder {
         if let Some(timeout) = self.peer_timeout {
             command.env("HUBBUB_PEER_TIMEOUT", timeout);
         }
-        command.arg("--data-dir").arg(&data_dir).arg("--ready-file").arg(&ready_file).args(&self.args);
+        if !self.env.iter().any(|(name, _)| name == "XDG_DATA_HOME") {
+            command.arg("--data-dir").arg(&data_dir);
+        }
+        command.arg("--ready-file").arg(&ready_file).args(&self.args);
         let mut child = command.spawn().unwrap_or_else(|e| panic!("starting hubbubd: {e}"));
         let ready = wait::within(wait::PATIENCE, || {
             if let Ok(text) = std::fs::read_to_string(&ready_file) {

@@ -1,7 +1,7 @@
 //! The table of options and the command line built from it. One row defines an option's flag, environment
 //! variable, key in the configuration file, and help text. The parent module decides what the values mean.
 
-use clap::{Arg, ArgAction, ArgGroup, Command};
+use clap::{Arg, ArgAction, Command};
 use hubbub_shared::encoding::text::wrapped;
 
 /// One option, for all sources.
@@ -253,17 +253,37 @@ pub fn command() -> Command {
         )
         .subcommand(
             Command::new("migrate")
-                .about("Copy the data of a stopped server from its data folder to PostgreSQL, or back")
+                .about("Merge the databases of stopped servers, or copy a hub to PostgreSQL or back")
                 .after_help(
-                    "Give it the server's --config, or its --name and --data-dir. A password may be in PGPASSWORD. The \
-                     source stays as it is.\n\n\
-                     Example: hubbubd migrate --to postgres://hubbub@db.example.org/hubbub\n\n\
-                     Exit codes: 0 the copy is complete, 2 it is not.",
+                    "Stop all servers first. Give it the --config, or the --cluster or --data-dir, of the hub. A password may \
+                     be in PGPASSWORD. Sources are kept, and an interrupted run can be repeated.\n\n\
+                     Examples:\n  \
+                     hubbubd migrate\n  \
+                     hubbubd migrate --data-dir /srv/alpha /srv/beta /srv/gamma\n  \
+                     hubbubd migrate --to postgres://hubbub@db.example.org/hubbub\n\n\
+                     Exit codes: 0 it is complete, 2 it is not.",
                 )
-                .arg(Arg::new("to").long("to").value_name("URL").help("Add hubbub.db to this database"))
-                .arg(Arg::new("from").long("from").value_name("URL").help("Make a new hubbub.db from this database"))
-                .group(ArgGroup::new("way").args(["to", "from"]).required(true))
-                .args(args(|option| ["name", "data-dir"].contains(&option.name))),
+                .arg(
+                    Arg::new("directory")
+                        .value_name("DIRECTORY")
+                        .num_args(0..)
+                        .value_parser(clap::value_parser!(std::path::PathBuf))
+                        .help("Data directories of an earlier version to merge [default: this user's default ones]"),
+                )
+                .arg(Arg::new("to").long("to").value_name("URL").help("Then copy hubbub.db to this empty database"))
+                .arg(
+                    Arg::new("from")
+                        .long("from")
+                        .value_name("URL")
+                        .conflicts_with_all(["to", "directory"])
+                        .help("Create a new hubbub.db from this database"),
+                )
+                .args(args(|option| ["name", "cluster", "data-dir"].contains(&option.name))),
+        )
+        .subcommand(
+            Command::new("rotate-secret")
+                .about("Replace the cluster secret in the database, while the servers run")
+                .args(args(|option| ["cluster", "data-dir", "run-dir", "store"].contains(&option.name))),
         )
         .subcommand(
             Command::new("status")

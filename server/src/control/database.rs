@@ -1,11 +1,12 @@
-//! `hubbubd check --database` and `hubbubd backup`: read the database of a hub, also while it runs. Called by `main`.
+//! `hubbubd check --database`, `backup` and `rotate-secret`: work on the database of a hub, also while it runs. Called by `main`.
 
 use super::find::database_dir;
 use crate::config::Finding;
 use crate::data_dir::{Location, Marker};
 use anyhow::{bail, Context};
 use hubbub_hub::Stamp;
-use hubbub_store::{Reader, Report, SqliteReader};
+use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
+use hubbub_store::{Address, Database, Durability, Postgres, Reader, Report, Sqlite, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -60,6 +61,25 @@ pub fn backup(wanted: &Finding, to: &Path, out: &mut impl Write) -> anyhow::Resu
     SqliteReader::open(&folder)?.backup(to)?;
     let bytes = std::fs::metadata(to).with_context(|| format!("cannot read {}", to.display()))?.len();
     writeln!(out, "copied the database of {} to {} ({bytes} bytes)", folder.display(), to.display())?;
+    Ok(GOOD)
+}
+
+/// Replaces the cluster secret in the database. Running servers adopt the new one by themselves.
+pub fn rotate_secret(
+    wanted: &Finding,
+    postgres: Option<&Address>,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let mut database: Box<dyn Database> = match postgres {
+        Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
+        None => Box::new(Sqlite::open_existing(&with_file(wanted)?)?),
+    };
+    let mut transaction = database.begin(Durability::Disk, &[])?;
+    peers::rotate_secret(&mut *transaction, &crate::access::new_token()?)?;
+    transaction.commit()?;
+
+    let (delay, end) = (ROTATION_DELAY.as_secs(), (ROTATION_DELAY + ROTATION_OVERLAP).as_secs());
+    writeln!(out, "the servers use the new secret in {delay} s, and reject the old one in {end} s")?;
     Ok(GOOD)
 }
 

@@ -1,37 +1,95 @@
-//! `hubbubd migrate`: copies the data of a stopped server from its file to PostgreSQL, or back. Called by `main`. It never
-//! deletes the source, nor a file that it replaces.
+//! `hubbubd migrate`: merges the files of several servers into one, and copies a hub to PostgreSQL or back.
+//!
+//! All servers must be stopped. No source is deleted, nor a file that is replaced.
 
-use crate::data_dir::{Location, Marker};
+use crate::config::Finding;
+use crate::data_dir::{has_own_database, Flag, Location, Marker, SQLITE_FILE};
+use crate::{files, upgrade};
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
+use hubbub_store::repository::peers;
 use hubbub_store::{Address, Copied, Database, Kind, Postgres, Sqlite, SqliteReader};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The characters of the progress bar.
 const BAR: usize = 40;
 
-/// Adds the file in a data folder to a database, for the server of this name.
-pub fn migrate_to(store: &Address, folder: &Path, name: &str, out: &mut impl Write) -> anyhow::Result<()> {
-    // Opening it to write would make an empty one.
-    SqliteReader::open(folder)?;
-    let file = open(folder)?;
-    let shared = Postgres::open(store.clone(), name, Some(file.server()));
-    let copied = copy(&file, &mut shared.with_context(|| format!("cannot open {store}"))?)?;
-    Marker::new(folder)
+/// Merges the files in `sources` into the database that the options select. Without `sources` and `--data-dir`, these are
+/// the files in the default data directories. Returns the directory of the database.
+pub fn merge(wanted: &Finding, sources: &[PathBuf], out: &mut impl Write) -> anyhow::Result<PathBuf> {
+    let home = target(wanted)?;
+    if let Some(Location::Postgres(address)) = Marker::new(&home).location()? {
+        bail!("the data of {} is in {address} already", home.display());
+    }
+    let mut sources = sources.to_vec();
+    if sources.is_empty() && wanted.database_dir.is_some() && home.exists() {
+        sources = upgrade::unmerged_directories(&home)?;
+    }
+    if sources.is_empty() || has_own_database(&home)? {
+        // Opening it to write would create an empty one.
+        SqliteReader::open(&home)?;
+    }
+
+    files::create_private_dir(&home)?;
+    let home = home.canonicalize()?;
+    let mut locks = Vec::new();
+    for source in &mut sources {
+        SqliteReader::open(source)?;
+        *source = source.canonicalize()?;
+        if *source != home {
+            locks.push(Sqlite::lock_stopped(source).map_err(explain)?);
+        }
+    }
+    sources.retain(|source| *source != home);
+
+    let mut database = open(&home)?;
+    Marker::new(&home).set_location(&Location::Own)?;
+    for source in &sources {
+        let is_new = database
+            .merge(source)
+            .with_context(|| format!("cannot merge the database in {}", source.display()))?;
+        let verb = if is_new { "merged" } else { "had already merged" };
+        writeln!(out, "{verb} {} into {}", source.display(), home.join(SQLITE_FILE).display())?;
+    }
+    // Only now, so that the deletions in each file apply to all others.
+    upgrade::run(&mut database)?;
+    upgrade::import_files(&mut database, &home)?;
+    for source in &sources {
+        upgrade::import_files(&mut database, source)?;
+        Marker::new(source).set_location(&Location::Shared(home.clone()))?;
+    }
+    if crate::store::has_acl(&database)? {
+        Marker::new(&home).set(Flag::HasAcl)?;
+    }
+    database.finish()?;
+    writeln!(out, "{} is up to date", home.join(SQLITE_FILE).display())?;
+    Ok(home)
+}
+
+/// Copies the file in `home` to an empty PostgreSQL database.
+pub fn migrate_to(
+    wanted: &Finding,
+    home: &Path,
+    store: &Address,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let file = open(home)?;
+    let copied = copy(&file, &mut open_postgres(wanted, store)?)?;
+    Marker::new(home)
         .set_location(&Location::Postgres(store.to_string()))
-        .with_context(|| format!("cannot write in {}", folder.display()))?;
-    writeln!(out, "{copied} to {store}\nadd to the options of the server: --name {name} --store {store}")?;
+        .with_context(|| format!("cannot write in {}", home.display()))?;
+    writeln!(out, "{copied} to {store}\nadd to the options of all servers: --store {store}")?;
     Ok(())
 }
 
-/// Makes a new file in a data folder, with the whole history, and the schedules and jobs of the server of this name.
-pub fn migrate_from(store: &Address, folder: &Path, name: &str, out: &mut impl Write) -> anyhow::Result<()> {
-    let (path, new) = (folder.join("hubbub.db"), folder.join("hubbub.db.migrating"));
-    let old = path.exists().then(|| open(folder)).transpose()?;
-    let shared = Postgres::open(store.clone(), name, None).with_context(|| format!("cannot open {store}"))?;
+/// Copies a PostgreSQL database to a new file, and moves an existing one aside.
+pub fn migrate_from(wanted: &Finding, store: &Address, out: &mut impl Write) -> anyhow::Result<()> {
+    let home = target(wanted)?;
+    let (path, new) = (home.join(SQLITE_FILE), home.join("hubbub.db.migrating"));
+    let old = path.exists().then(|| open(&home)).transpose()?;
+    let mut shared = open_postgres(wanted, store)?;
     let mut channels = 0;
     shared.reader()?.channels(&mut |_| channels += 1)?;
     if channels == 0 {
@@ -40,33 +98,64 @@ pub fn migrate_from(store: &Address, folder: &Path, name: &str, out: &mut impl W
     if !shared.watch()?.incoming(1)?.is_empty() {
         bail!("messages of hubbub_publish wait in {store}: stop the applications, and run a server until hubbub.incoming is empty");
     }
-    let cannot = || format!("cannot write in {}", folder.display());
-    // It is there if the last try was cut off.
+    upgrade::run(&mut shared)?;
+
+    let cannot = || format!("cannot write in {}", home.display());
+    // It exists if the last attempt was interrupted.
     let _ = fs::remove_dir_all(&new);
-    DirBuilder::new().recursive(true).mode(0o700).create(&new).with_context(cannot)?;
+    files::create_private_dir(&new).with_context(cannot)?;
     let copied = copy(&shared, &mut open(&new)?)?;
     if let Some(mut old) = old {
         old.finish()?;
         drop(old);
-        let aside = folder.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
+        let aside = home.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
         fs::rename(&path, &aside).with_context(cannot)?;
         writeln!(out, "the old file is now {}", aside.display())?;
     }
-    fs::rename(new.join("hubbub.db"), &path).with_context(cannot)?;
-    fs::remove_dir_all(&new).and_then(|()| File::open(folder)?.sync_all()).with_context(cannot)?;
-    Marker::new(folder).set_location(&Location::Own).with_context(cannot)?;
+    fs::rename(new.join(SQLITE_FILE), &path).with_context(cannot)?;
+    fs::remove_dir_all(&new).and_then(|()| File::open(&home)?.sync_all()).with_context(cannot)?;
+
+    Marker::new(&home).set_location(&Location::Own).with_context(cannot)?;
+    if wanted.data_dir != home && wanted.data_dir.exists() {
+        Marker::new(&wanted.data_dir)
+            .set_location(&Location::Shared(home.canonicalize()?))
+            .with_context(cannot)?;
+    }
     writeln!(out, "{copied} to {}\nstart the server without --store", path.display())?;
     Ok(())
 }
 
-fn open(folder: &Path) -> anyhow::Result<Sqlite> {
-    match Sqlite::open(folder) {
-        Err(error) if error.kind == Kind::InUse => bail!("{error}; stop it first with `hubbubd shutdown`"),
-        opened => Ok(opened?),
+/// Returns the directory of the SQLite file that a server with these options uses.
+fn target(wanted: &Finding) -> anyhow::Result<PathBuf> {
+    Ok(match (&wanted.database_dir, Marker::new(&wanted.data_dir).location()?) {
+        (Some(directory), _) => directory.clone(),
+        (None, Some(Location::Shared(directory))) => directory,
+        (None, _) => wanted.data_dir.clone(),
+    })
+}
+
+fn open(directory: &Path) -> anyhow::Result<Sqlite> {
+    drop(Sqlite::lock_stopped(directory).map_err(explain)?);
+    Ok(Sqlite::open(directory)?)
+}
+
+fn open_postgres(wanted: &Finding, store: &Address) -> anyhow::Result<Postgres> {
+    let name = wanted.name.as_deref().unwrap_or("hubbubd-migrate");
+    let database = Postgres::open(store.clone(), name).with_context(|| format!("cannot open {store}"))?;
+    if let Some(peer) = peers::list(&mut *database.reader()?)?.first() {
+        bail!("the server {} uses {store}; stop it first with `hubbubd shutdown`", peer.name);
+    }
+    Ok(database)
+}
+
+fn explain(error: hubbub_store::Error) -> anyhow::Error {
+    match error.kind {
+        Kind::InUse => anyhow::anyhow!("{error}; stop it first with `hubbubd shutdown`"),
+        _ => error.into(),
     }
 }
 
-/// Copies, and shows on standard error how far it is: a bar on a terminal, and elsewhere a line for every tenth.
+/// Copies, and shows the progress on standard error: a bar on a terminal, and elsewhere a line for every tenth.
 fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
     let (is_terminal, mut shown) = (io::stderr().is_terminal(), None);
     let copied = hubbub_store::copy(from, to, &mut |done, total| {
@@ -82,10 +171,15 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
     if is_terminal && shown.is_some() {
         let _ = writeln!(io::stderr());
     }
-    let Copied { channels, messages, schedules, jobs, access } =
+
+    let Copied { channels, messages, tables } =
         copied.context("the copy is not complete, and may be repeated")?;
+    let rows = |name| tables.iter().find(|(table, _)| *table == name).map_or(0, |(_, rows)| *rows);
     Ok(format!(
-        "copied messages ({messages}), channels ({channels}), schedules ({schedules}), jobs ({jobs}), \
-         and accounts, rules and other records ({access})"
+        "copied messages ({messages}), channels ({channels}), schedules ({}), other jobs ({}), accounts ({}) and attachments ({})",
+        rows("schedule"),
+        rows("job") - rows("schedule"),
+        rows("account"),
+        rows("attachment"),
     ))
 }

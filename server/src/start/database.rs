@@ -54,7 +54,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
             let was_postgres = matches!(location, Some(Location::Postgres(_)));
             let open = || match was_postgres {
                 true => Postgres::open_existing((**address).clone(), name),
-                false => Postgres::open((**address).clone(), name, None),
+                false => Postgres::open((**address).clone(), name),
             };
             let explain = |error| with_recovery(error, data_dir, Some(address));
             let mut database = retry(open).map_err(explain)?;
@@ -171,6 +171,9 @@ fn unused_file(
         _ => data_dir.to_owned(),
     };
     let (marker, file) = (Marker::new(&home), home.join(SQLITE_FILE));
+    if let Some(Location::Postgres(_)) = marker.location()? {
+        return Ok(None);
+    }
     if marker.has(Flag::HasAcl)? {
         return Ok(Some((file, true)));
     }

@@ -81,6 +81,8 @@ fn copy(source: &Path, home: &Path) -> anyhow::Result<()> {
     SqliteReader::open(source)?.backup(&partial)?;
     fs::rename(&partial, home.join(SQLITE_FILE))?;
 
+    super::import_files(&mut Sqlite::open_existing(home)?, source)?;
+
     let marker = Marker::new(home);
     marker.set_location(&Location::Own)?;
     if Marker::new(source).has(Flag::HasAcl)? {

@@ -31,6 +31,7 @@ pub fn run(database: &mut dyn Database) -> Result<(), Error> {
     // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
     let mut transaction = database.begin(Durability::Soon, &[])?;
     repository::lock_hub(&mut *transaction)?;
+    hubbub_store::check_complete(&mut *transaction)?;
     for import in IMPORTERS {
         import(&mut *transaction)?;
     }

@@ -35,7 +35,7 @@ pub mod sql;
 mod sqlite;
 mod traits;
 
-pub use copy::{copy, Copied};
+pub use copy::{check_complete, copy, Copied};
 pub use error::{Error, Kind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;

@@ -16,7 +16,6 @@ pub(crate) const SHARED: &[&str] = &[
 ];
 
 /// The tables with durable state that [`SHARED`] creates, parents first. [`crate::copy`] copies them.
-#[allow(dead_code)]
 pub(crate) const TABLES: &[&str] = &[
     "queue",
     "job",

@@ -147,6 +147,10 @@ pub trait Transaction: Sql {
     ) -> Result<(), Error> {
         Ok(())
     }
+    /// Makes generated ids continue after the rows that were inserted with explicit ones.
+    fn advance_sequences(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
     /// Commits. After any error but [`crate::Kind::Unsure`], nothing of the transaction is there, and no number is used up.
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }

@@ -55,10 +55,20 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     let before = contents(&hub);
     assert!(migrate("--to").failed(2).contains("stop it first"));
     stop(hub);
-    for _ in 0..2 {
-        let moved = migrate("--to");
-        assert!(moved.ok().contains("schedules (1), jobs (1)") && moved.stderr.contains("100%"), "{moved:?}");
-    }
+    let marker = std::fs::read(folder.path().join("store")).unwrap();
+    let moved = migrate("--to");
+    assert!(
+        moved.ok().contains("schedules (1), other jobs (1)") && moved.stderr.contains("100%"),
+        "{moved:?}"
+    );
+    assert!(migrate("--to").failed(2).contains("already"));
+    std::fs::write(folder.path().join("store"), marker).unwrap();
+    assert!(migrate("--to").failed(2).contains("use an empty database"));
+
+    // As if the copy had been interrupted.
+    server.sql(&url, "UPDATE hubbub.hub SET copying_from = origin");
+    assert!(on(&url, hub::builder()).try_start().err().unwrap().contains("has not finished"));
+    migrate("--to").ok();
     assert_eq!(server.sql(&url, "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"), "5100");
 
     let hub = on(&url, alpha()).start();
@@ -70,13 +80,13 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     assert_eq!(insist(&mut beta.client(Encoding::Json), "of beta"), 5_102);
     let reports = "logs.reports group=mailers ack=on";
     drop(subscriber(&hub, reports));
-    beta.operator().ask("publish logs.reports for the workers of beta").ok();
+    beta.operator().ask("publish logs.reports of beta").ok();
     let before = contents(&hub);
     stop(beta);
     stop(hub);
     server.wait_for(
         &url,
-        "SELECT 1 FROM hubbub.server WHERE name = 'alpha' AND pg_try_advisory_xact_lock(7411, number)",
+        "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))",
     );
     assert!(migrate("--from").ok().contains("the old file is now"));
 
@@ -85,7 +95,6 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     assert!(contents(&hub) == before, "something has changed on the way back");
     assert_eq!(insist(&mut hub.client(Encoding::Json), "at home"), 5_103);
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
-    hub.operator().ask("publish logs.reports new").ok();
-    assert_eq!(subscriber(&hub, reports).event().get("data"), "new");
+    assert_eq!(subscriber(&hub, reports).event().get("data"), "of beta");
     hub.client(Encoding::Json).ask(&login).ok();
 }

@@ -49,9 +49,8 @@ struct Session {
 }
 
 impl Postgres {
-    /// Opens the database for the server of this name, and creates its tables. A new server gets the number that it
-    /// wishes for, if that is free.
-    pub fn open(address: Address, name: &str, wish: Option<u16>) -> Result<Postgres, Error> {
+    /// Opens the database for the server of this name, and creates its tables.
+    pub fn open(address: Address, name: &str) -> Result<Postgres, Error> {
         Connection::check_direct(&address)?;
         let mut connection = Connection::open(&address)?;
         // A server may start while the replica is away. Its first durable commit takes this along.
@@ -59,11 +58,11 @@ impl Postgres {
         schema::upgrade(&mut connection)?;
         let insert = "INSERT INTO hubbub.server (number, name)
             SELECT number, $1 FROM (
-                SELECT coalesce(CASE n WHEN 1 THEN $2::integer END, (random() * 65535)::integer) AS number, n
+                SELECT (random() * 65535)::integer AS number, n
                 FROM generate_series(1, 100) AS n) AS candidate
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
-        connection.execute(insert, &[&name, &wish.map(i32::from)])?;
+        connection.execute(insert, &[&name])?;
         // A server that is merely reconnecting registers again.
         let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
             ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
@@ -89,7 +88,7 @@ impl Postgres {
         if !schema::exists(&mut Connection::open(&address)?)? {
             return Err(Error::new(Kind::Damaged, "the schema hubbub is missing or empty"));
         }
-        Postgres::open(address, name, None)
+        Postgres::open(address, name)
     }
 
     /// The connection, or a new one.

@@ -469,6 +469,19 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
+    fn advance_sequences(&mut self) -> Result<(), Error> {
+        self.flushed()?;
+        let select = "SELECT table_name::text FROM information_schema.columns
+            WHERE table_schema = 'hubbub' AND column_name = 'id' AND column_default LIKE 'nextval%'";
+        for row in self.connection.rows(select, &[])? {
+            let table: &str = row.get(0);
+            self.connection.script(&format!(
+                "SELECT setval(pg_get_serial_sequence('{table}', 'id'), max(id)) FROM {table}"
+            ))?;
+        }
+        Ok(())
+    }
+
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         let committed = self.now("COMMIT", Vec::new());
         let unsure = |why: &str| {

@@ -65,23 +65,3 @@ pub fn senders(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
 pub fn delete_by_senders(sql: &mut dyn Sql, senders: &[String]) -> Result<u64, Error> {
     sql.execute("DELETE FROM job WHERE id IN (SELECT job FROM schedule WHERE sender = ANY($1))", &[&senders])
 }
-
-/// Copies all schedules to another database, and returns their number.
-pub(crate) fn copy(from: &mut dyn Sql, to: &mut dyn Sql) -> Result<u64, Error> {
-    let (queue, mut copied) = (queue::open(to, QUEUE)?, 0);
-    for row in from.query("SELECT job, id, sender FROM schedule ORDER BY job", &[])? {
-        let Some(job) = queue::load(from, &[row.get(0)?])?.pop() else { continue };
-        let new = NewJob {
-            key: job.key.as_deref(),
-            owner: job.owner.as_deref(),
-            channel: job.channel.as_deref(),
-            due_ms: Some(job.due_ms),
-            attempts: 0,
-            metadata: &job.metadata,
-            payload: &job.payload,
-        };
-        put(to, queue, row.get(1)?, row.get(2)?, new)?;
-        copied += 1;
-    }
-    Ok(copied)
-}

@@ -306,7 +306,10 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
     schema::upgrade(&connection, &schema::migrations())?;
-    check_integrity(&connection, "PRAGMA integrity_check(access)")?;
+    // Damage to these must never let somebody in.
+    for table in ["access", "account_name", "account", "token", "acl_rule", "ban", "acl_state"] {
+        check_integrity(&connection, &format!("PRAGMA integrity_check({table})"))?;
+    }
     check_consistency(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     Ok(connection)

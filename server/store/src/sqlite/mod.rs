@@ -6,6 +6,7 @@ mod database;
 mod dialect;
 mod files;
 mod lock;
+mod merge;
 mod reader;
 mod schema;
 mod transaction;

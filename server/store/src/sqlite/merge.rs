@@ -1,0 +1,65 @@
+//! Merges the file of a server of an earlier version into the shared one, for `hubbubd migrate`.
+
+use super::schema::ACTIVE_SHIFT;
+use super::transaction::BYTES;
+use super::{Sqlite, SqliteReader};
+use crate::migrations::TABLES;
+use crate::{Durability, Error, Kind, Reader, Sql, Transaction};
+use std::fs;
+use std::path::Path;
+
+/// The tables in which a server creates rows without any client.
+const ALWAYS_USED: &[&str] = &["queue", "mqtt_feed"];
+
+impl Sqlite {
+    /// Adds the history of the file in `source` to this database, and its other data to the staging tables. Ids are kept,
+    /// and deletions win. The source is not changed.
+    ///
+    /// The merge is one transaction. Returns false if the file was merged before.
+    ///
+    /// # Errors
+    /// [`Kind::Other`] if the source was already upgraded and has more than history.
+    pub fn merge(&mut self, source: &Path) -> Result<bool, Error> {
+        // The schema migrations run on a copy.
+        let scratch = self.memory.files.beside(".merging");
+        let _ = fs::remove_dir_all(&scratch);
+        fs::create_dir(&scratch)
+            .map_err(|error| Error::io(format!("cannot create {}", scratch.display()), error))?;
+        let merged = self.merge_copy(source, &scratch);
+        let _ = self.connection.execute_batch("DETACH source");
+        let _ = fs::remove_dir_all(&scratch);
+        merged
+    }
+
+    fn merge_copy(&mut self, source: &Path, scratch: &Path) -> Result<bool, Error> {
+        let file = scratch.join("hubbub.db");
+        SqliteReader::open(source)?.backup(&file)?;
+        let copy = Sqlite::open_existing(scratch)?;
+        for table in TABLES.iter().filter(|table| !ALWAYS_USED.contains(table)) {
+            if copy.connection.prepare(&format!("SELECT * FROM {table}"))?.exists([])? {
+                let message = format!(
+                    "it was already upgraded, and has rows in the table {table}, which cannot be merged. Make it the target \
+                     with --data-dir, or merge a backup from before the upgrade"
+                );
+                return Err(Error::new(Kind::Other, message));
+            }
+        }
+        drop(copy);
+
+        self.connection.execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
+        let mut transaction = self.write(Durability::Disk)?;
+        let is_merged =
+            "SELECT 1 FROM source.server WHERE slot = 0 AND number IN (SELECT server FROM main.merged_file)";
+        if transaction.query_opt(is_merged, &[])?.is_some() {
+            return Ok(false);
+        }
+        let script = include_str!("merge.sql")
+            .replace("{BYTES}", BYTES)
+            .replace("{ACTIVE_SHIFT}", &ACTIVE_SHIFT.to_string());
+        transaction.part(|transaction| {
+            transaction.memory.channels.clear();
+            transaction.connection.execute_batch(&script)
+        })?;
+        Box::new(transaction).commit().map(|()| true)
+    }
+}
