@@ -4,6 +4,10 @@
 //! The protocol uses netstrings (`5:hello,`). Clients send `sub NUMBER PATTERN` and `pub CHANNEL TEXT`. They
 //! receive `msg NUMBER CHANNEL TEXT`, with the number of their subscription, and `no CODE`.
 
+// In this test binary, because each one takes seconds to link.
+#[path = "engine/toy_consumer.rs"]
+mod toy_consumer;
+
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Item, Now, Subscription};
 use hubbub_server::access::Access;
 use hubbub_server::cluster::ServerManager;

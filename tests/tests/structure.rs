@@ -16,7 +16,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("net", &[]),
     ("services", &[]),
     ("store", &["access", "services"]),
-    ("cluster", &["access", "services", "net", "config"]),
+    ("cluster", &["access", "services", "net", "config", "store"]),
     ("engine", &["access", "cluster", "net", "store"]),
     ("operations", &["access", "services", "cluster", "store", "engine"]),
     ("protocols", &["access", "engine", "operations", "net", "config"]),

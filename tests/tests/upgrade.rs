@@ -5,12 +5,11 @@
 
 use hubbub_tests::brokers::Connect;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{cluster, postgres, wait, Client, Cluster, Encoding, Hub};
+use hubbub_tests::{binaries, cluster, postgres, wait, Client, Encoding, Finished, Hub, Program};
 use serde_json::{json, Value};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::process::Command;
 
 /// A fixture, and a temporary directory for its servers.
 struct Fixture {
@@ -210,59 +209,87 @@ fn postgres_data_survives_an_upgrade() {
     );
 }
 
-#[test]
-fn diverged_files_of_a_local_cluster_survive_an_upgrade_and_deletions_win() {
-    let fixture = Fixture::open("cluster");
-    let [alpha, beta] = ["alpha", "beta"].map(|name| {
-        fixture.load_sqlite(name);
-        fixture.server(name).start()
-    });
-    cluster::wait_one_hub(&[&alpha, &beta], wait::PATIENCE);
-    wait::until("the deletions to reach beta", || history(&beta, "team.old").is_empty().then_some(()));
+fn migrate(fixture: &Fixture, args: &[&str]) -> Finished {
+    let mut command = Command::new(binaries::hubbubd());
+    command
+        .arg("migrate")
+        .args(args)
+        .current_dir(fixture.root.path())
+        .env("XDG_DATA_HOME", fixture.root.path());
+    Program::start(command).finish()
+}
 
-    for hub in [&alpha, &beta] {
+fn check_merged(fixture: &Fixture, [alpha, beta]: &[Hub; 2]) {
+    cluster::wait_one_hub(&[alpha, beta], wait::PATIENCE);
+    for hub in [alpha, beta] {
         fixture.check_access(hub);
         fixture.check_channels(hub);
+        fixture.check_attachment(hub);
         assert_eq!(history(hub, "team.ops")[2], "from beta");
     }
-    fixture.check_attachment(&alpha);
-    fixture.check_offline_message(&beta);
-    fixture.check_mqtt(&alpha);
-    fixture.check_jobs(&beta, &["from beta", "resize"]);
-    fixture.check_schedules(&alpha, 2);
-}
-
-/// Starts the last release instead of this build.
-fn last_release(builder: Builder) -> Builder {
-    let path = std::env::var("HUBBUB_TESTS_LAST_RELEASE").expect("the path of the released hubbubd");
-    builder.within(["sh", "-c", &format!("shift; exec '{path}' \"$@\""), "sh"])
+    fixture.check_offline_message(beta);
+    fixture.check_mqtt(alpha);
+    fixture.check_jobs(beta, &["from beta", "resize"]);
+    fixture.check_schedules(alpha, 2);
 }
 
 #[test]
-#[ignore = "a release check: set HUBBUB_TESTS_LAST_RELEASE to the path of the released hubbubd"]
-fn people_talk_on_while_a_cluster_is_upgraded() {
-    let is_new = Arc::new(AtomicBool::new(false));
-    let which = is_new.clone();
-    let mut cluster = Cluster::with(3, move |_, builder| match which.load(Ordering::Relaxed) {
-        true => builder,
-        false => last_release(builder),
-    });
-    cluster.wait_joined();
-    is_new.store(true, Ordering::Relaxed);
-    for upgraded in 0..3 {
-        cluster.terminate(upgraded);
-        cluster.restart_in_place(upgraded);
-        cluster.wait_joined();
-        let talks = |from: &Hub, to: &Hub| {
-            let (mut ann, mut bob) = (from.named(Encoding::Text, "ann"), to.named(Encoding::Text, "bob"));
-            bob.ask("subscribe ops").ok();
-            ann.ask("publish ops still here").ok();
-            assert_eq!(bob.line(), "[ops] ann: still here");
-            ann.ask("msg bob hi").ok();
-            assert!(bob.line().ends_with("<ann> hi"));
-        };
-        // In both directions between old and new.
-        talks(cluster.hub(upgraded), cluster.hub((upgraded + 1) % 3));
-        talks(cluster.hub((upgraded + 1) % 3), cluster.hub(upgraded));
+fn diverged_files_are_merged_in_either_direction_and_deletions_win() {
+    for (target, source) in [("alpha", "beta"), ("beta", "alpha")] {
+        let fixture = Fixture::open("cluster");
+        fixture.load_sqlite(target);
+        fixture.load_sqlite(source);
+        let read_source = || fs::read(fixture.root.path().join(source).join("hubbub.db")).unwrap();
+        let original = read_source();
+
+        // The target is upgraded first, as if its service had been restarted.
+        let mut first = fixture.server(target).start();
+        assert!(fixture.server(source).try_start().err().unwrap().contains("hubbubd migrate"));
+        assert!(migrate(&fixture, &["--data-dir", target, source]).failed(2).contains("stop it first"));
+        first.terminate();
+        first.wait_end();
+
+        migrate(&fixture, &["--data-dir", target, source]).ok();
+        assert!(migrate(&fixture, &["--data-dir", target, source]).ok().contains("already merged"));
+        assert!(read_source() == original, "the source was changed");
+        check_merged(&fixture, &["alpha", "beta"].map(|name| fixture.server(name).start()));
+    }
+}
+
+#[test]
+fn diverged_files_are_merged_into_postgres() {
+    let Some(postgres) = postgres::shared() else { return };
+    let (fixture, url) = (Fixture::open("cluster"), postgres.database());
+    fixture.load_sqlite("alpha");
+    fixture.load_sqlite("beta");
+
+    migrate(&fixture, &["--data-dir", "alpha", "beta", "--to", &url]).ok();
+    check_merged(
+        &fixture,
+        &["alpha", "beta"].map(|name| fixture.server(name).args(["--store", &url]).start()),
+    );
+}
+
+#[test]
+fn one_default_directory_is_adopted_and_several_need_a_merge() {
+    for (name, servers) in [("sqlite", &["alpha"][..]), ("cluster", &["alpha", "beta"])] {
+        let fixture = Fixture::open(name);
+        let root = fixture.root.path();
+        fs::create_dir(root.join("hubbub")).unwrap();
+        for server in servers {
+            fixture.load_sqlite(server);
+            fs::rename(root.join(server), root.join("hubbub").join(server)).unwrap();
+        }
+        // The harness reads the operator token from there.
+        let server = || fixture.server("gamma").default_data_dir(root).data_dir(&root.join("hubbub/gamma"));
+
+        if servers.len() > 1 {
+            assert!(server().try_start().err().unwrap().contains("hubbubd migrate"));
+            migrate(&fixture, &[]).ok();
+        }
+        let hub = server().start();
+        fixture.check_access(&hub);
+        fixture.check_channels(&hub);
+        fixture.check_attachment(&hub);
     }
 }

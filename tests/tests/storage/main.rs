@@ -14,4 +14,5 @@ mod kept;
 mod mqtt;
 mod restart;
 mod schedules;
+mod shared;
 mod timers;

@@ -1,0 +1,302 @@
+//! One hub, one database: servers are disposable, and link only with servers of the same database.
+
+use hubbub_tests::brokers::Connect;
+use hubbub_tests::cluster::{view, wait_one_hub};
+use hubbub_tests::disk::Store;
+use hubbub_tests::hub::{self, Builder};
+use hubbub_tests::{binaries, on_every_store, wait, Client, Cluster, Disk, Encoding, Finished, Hub, Program};
+use serde_json::{json, Value};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
+
+on_every_store!(servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost);
+
+fn history(hub: &Hub, channel: &str) -> Vec<Value> {
+    let reply = hub.operator().ask(&format!("history {channel}"));
+    reply.json()["messages"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
+}
+
+fn create_token(admin: &mut Client) -> String {
+    admin.ask("token create ann").json()["token"].as_str().unwrap().to_owned()
+}
+
+fn accepts(hub: &Hub, token: &str) -> bool {
+    hub.client(Encoding::Json).ask(&format!("login {token}")).whole().get("ok").is_some()
+}
+
+/// Uploads a file, and returns its path.
+fn upload(hub: &Hub, token: &str, content: &str) -> String {
+    let reply = hub
+        .http("PUT /photos", &["Filename: a.txt", &format!("Authorization: Bearer {token}")], content)
+        .ok();
+    let url = reply["attachment"]["url"].as_str().unwrap();
+    url[url.find("/file/").unwrap()..].to_owned()
+}
+
+fn stop(hub: &mut Hub) {
+    hub.terminate();
+    assert!(hub.wait_end().success());
+}
+
+fn hubbubd(args: &[&str], home: &Path) -> Finished {
+    let mut command = Command::new(binaries::hubbubd());
+    command.args(args).env("XDG_DATA_HOME", home).env("XDG_RUNTIME_DIR", home);
+    Program::start(command).finish()
+}
+
+#[test]
+fn the_last_of_three_local_servers_has_everything() {
+    let mut cluster = Cluster::joined(3);
+    let mut admin = cluster.hub(0).operator();
+    admin.ask("account add ann role=admin").ok();
+    let token = create_token(&mut admin);
+    let mut worker = cluster.hub(0).operator();
+    worker.ask("subscribe jobs group=workers ack=on").ok();
+    worker.ask("unsubscribe jobs").ok();
+    let mut files = Vec::new();
+    for hub in &cluster.hubs()[..2] {
+        for line in ["publish chat hello", "publish jobs resize", "schedule chat 1h later"] {
+            hub.operator().ask(line).ok();
+        }
+        files.push(upload(hub, &token, "report"));
+    }
+    drop((admin, worker));
+    cluster.terminate(0);
+    cluster.terminate(1);
+
+    let last = cluster.hub(2);
+    assert!(accepts(last, &token));
+    assert_eq!(history(last, "chat"), ["hello", "hello"]);
+    assert_eq!(last.operator().ask("schedules").json()["schedules"].as_array().unwrap().len(), 2);
+    assert_eq!(last.operator().ask("groups").json()["groups"][0]["waiting"], 2);
+    for path in files {
+        assert_eq!(last.http(&format!("GET {path}"), &[], "").body, "report");
+    }
+}
+
+/// Starts a server with a new name and an empty data directory.
+fn replacement(disk: &Disk, run_dir: &Path, generation: usize) -> Hub {
+    let builder = hub::builder().name(&format!("pod-{generation}")).args(["--keep", "orders=1d"]);
+    // Servers on PostgreSQL have nothing else in common.
+    match disk.postgres_url() {
+        Some(url) => builder.args(["--store", url]).start(),
+        None => builder.run_dir(run_dir).data_dir(&disk.path().join(generation.to_string())).start(),
+    }
+}
+
+/// Sends commands until the server fails, and returns the payloads that were acknowledged.
+fn publish_until_killed(
+    hub: std::net::SocketAddr,
+    token: &str,
+    prefix: usize,
+    has_begun: &AtomicBool,
+) -> Vec<String> {
+    use std::io::{BufRead, BufReader, Write};
+
+    let mut socket = std::net::TcpStream::connect(hub).unwrap();
+    let mut replies = BufReader::new(socket.try_clone().unwrap()).lines();
+    let mut ask = |mut command: Value| {
+        command["id"] = 1.into();
+        socket.write_all(format!("{command}\n").as_bytes()).ok()?;
+        let mut events = replies.by_ref().map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
+        events.find(|event| event["re"] == 1).map(|reply| reply.get("ok").is_some())
+    };
+    assert_eq!(ask(json!({"op": "login", "token": token})), Some(true));
+
+    let mut acknowledged = Vec::new();
+    for n in 0.. {
+        let data = format!("{prefix}-{n}");
+        match ask(json!({"op": "publish", "channel": "orders", "data": data})) {
+            Some(true) => acknowledged.push(data),
+            Some(false) => {}
+            None => break,
+        }
+        has_begun.store(acknowledged.len() >= 10, Ordering::Relaxed);
+    }
+    acknowledged
+}
+
+fn servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost(disk: &Disk) {
+    const REPLACEMENTS: usize = 4;
+    let run_dir = disk.path().join("run");
+    let mut hubs: Vec<Hub> = (0..3).map(|generation| replacement(disk, &run_dir, generation)).collect();
+    wait_one_hub(&hubs.iter().collect::<Vec<_>>(), wait::PATIENCE);
+    let mut admin = hubs[0].operator();
+    admin.ask("account add ann role=admin").ok();
+    let token = create_token(&mut admin);
+    admin.ask("subscribe orders group=workers ack=on").ok();
+    admin.ask("unsubscribe orders").ok();
+    let connect =
+        |hub: &Hub| Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.to(hub);
+    connect(&hubs[0]).subscribe("door", 1);
+
+    let (orders, mut files, mut revoked) = (Mutex::new(BTreeSet::new()), Vec::new(), Vec::new());
+    for generation in 3..3 + REPLACEMENTS {
+        let (victim, has_begun) = (hubs.remove(0), AtomicBool::new(false));
+        let addr = victim.addr();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                orders.lock().unwrap().extend(publish_until_killed(addr, &token, generation, &has_begun))
+            });
+            wait::until("the load", || has_begun.load(Ordering::Relaxed).then_some(()));
+            let mut admin = victim.operator();
+            files.push(upload(&victim, &token, &generation.to_string()));
+            admin.ask("schedule reminders 1h later").ok();
+            let doomed = create_token(&mut admin);
+            admin.ask(&format!("token delete {doomed}")).ok();
+            revoked.push(doomed);
+            victim.kill();
+        });
+        hubs.push(replacement(disk, &run_dir, generation));
+    }
+
+    let (last, orders) = (&hubs[2], orders.into_inner().unwrap());
+    let mut reader = last.operator();
+    reader.ask("subscribe orders since=1h").ok();
+    let stored: Vec<_> =
+        reader.events_so_far().iter().filter_map(|event| event.json.get("data").cloned()).collect();
+    let distinct: BTreeSet<_> = stored.iter().map(|data| data.as_str().unwrap().to_owned()).collect();
+    assert!(distinct.is_superset(&orders) && distinct.len() == stored.len(), "{orders:?} {stored:?}");
+    assert_eq!(last.operator().ask("groups").json()["groups"][0]["waiting"], stored.len());
+    assert_eq!(last.operator().ask("schedules").json()["schedules"].as_array().unwrap().len(), REPLACEMENTS);
+    for (generation, path) in (3..).zip(files) {
+        assert_eq!(last.http(&format!("GET {path}"), &[], "").body, generation.to_string());
+    }
+    assert!(accepts(last, &token) && !revoked.iter().any(|token| accepts(last, token)));
+    assert!(connect(last).was_there);
+}
+
+#[test]
+fn a_data_directory_remembers_the_database_of_its_cluster() {
+    let mut cluster = Cluster::joined(2);
+    cluster.hub(0).operator().ask("publish chat hello").ok();
+    let file = cluster.hub(0).data_dir().join("hubbub.db");
+    assert_eq!(cluster.hub(1).ready()["database"], cluster.hub(0).ready()["database"]);
+    cluster.terminate(0);
+    cluster.terminate(1);
+
+    cluster.restart(1);
+    assert_eq!(history(cluster.hub(1), "chat"), ["hello"]);
+    cluster.terminate(1);
+
+    fs::remove_file(&file).unwrap();
+    let log = cluster.of(1).try_start().err().expect("the start is refused");
+    assert!(log.contains("missing") && !file.exists(), "{log}");
+}
+
+#[test]
+fn a_server_with_a_database_of_its_own_does_not_split_a_local_cluster() {
+    let (cluster, disk) = (Cluster::joined(1), Store::Sqlite.disk().unwrap());
+    stop(&mut disk.hub().start());
+
+    let log =
+        cluster.builder().name("beta").data_dir(disk.path()).try_start().err().expect("the start is refused");
+    assert!(log.contains("hubbubd migrate --data-dir"), "{log}");
+}
+
+#[test]
+fn without_a_data_directory_the_database_depends_only_on_the_cluster() {
+    let home = tempfile::tempdir().unwrap();
+    let server = |name: &str, cluster: &str| -> Builder {
+        let builder = hub::builder().default_data_dir(home.path()).run_dir(&home.path().join("run"));
+        builder.name(name).args(["--cluster", cluster])
+    };
+    let hubs: Vec<Hub> = std::thread::scope(|scope| {
+        let starts = [("a", "hubbub"), ("b", "hubbub"), ("c", "blue")];
+        let threads = starts.map(|(name, cluster)| scope.spawn(move || server(name, cluster).start()));
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+
+    let base = home.path().canonicalize().unwrap().join("hubbub");
+    let files = hubs.iter().map(|hub| Path::new(hub.ready()["database"].as_str().unwrap()));
+    assert!(files.eq(["hubbub.db", "hubbub.db", "@blue/hubbub.db"].map(|file| base.join(file))));
+    let copy = home.path().join("copy.db");
+    let said = hubbubd(&["backup", copy.to_str().unwrap(), "--cluster", "blue"], home.path());
+    assert!(said.ok().contains("@blue"), "{said:?}");
+}
+
+#[test]
+fn neither_a_restored_copy_nor_another_database_can_join() {
+    let cluster = Cluster::joined(2);
+    let (alpha, copy) = (cluster.hub(0), tempfile::tempdir().unwrap());
+    let file = copy.path().join("hubbub.db");
+    hubbubd(
+        &["backup", file.to_str().unwrap(), "--data-dir", alpha.data_dir().to_str().unwrap()],
+        copy.path(),
+    )
+    .ok();
+
+    let outsider = |name| {
+        let own_run_dir = copy.path().join(name);
+        cluster.builder().name(name).run_dir(&own_run_dir).args(["--join", &alpha.peer_addr().to_string()])
+    };
+    for hub in [outsider("restored").data_dir(copy.path()).start(), outsider("other").start()] {
+        hub.logged("with the same database");
+        wait_one_hub(&[&hub], wait::PATIENCE);
+    }
+    let seen = view(&mut alpha.operator());
+    assert_eq!((seen.alive, seen.others), (vec!["alpha".to_owned(), "beta".to_owned()], vec![]));
+}
+
+#[test]
+fn the_secret_is_rotated_while_the_servers_run() {
+    let mut cluster = Cluster::joined(2);
+    let directory = cluster.hub(0).data_dir().to_owned();
+    hubbubd(&["rotate-secret", "--data-dir", directory.to_str().unwrap()], cluster.dir()).ok();
+
+    // Skips the delay and the overlap.
+    let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
+    assert_eq!(database.execute("UPDATE cluster_secret SET active_ms = 1 WHERE active_ms > 0", []), Ok(1));
+    cluster.push(cluster.of(2).start());
+    cluster.wait_joined();
+}
+
+#[test]
+fn a_frozen_writer_is_named_and_live_traffic_continues() {
+    let hub = Hub::with(["--keep", "orders=1d"]);
+    let mut client = hub.client(Encoding::Json);
+    client.ask("subscribe chat").ok();
+    let lock = fs::File::open(hub.data_dir().join("hubbub.db.lock")).unwrap();
+    lock.lock().unwrap();
+
+    client.ask("publish chat live").ok();
+    assert_eq!(client.event().get("data"), "live");
+    assert_eq!(client.ask("publish orders refused").code(), "storage");
+    hub.logged(&format!("process {} has held the write lock", std::process::id()));
+    assert_eq!(hub.http("GET /v1/health", &[], "").ok()["healthy"], false);
+
+    lock.unlock().unwrap();
+    client.ask("publish orders accepted").ok();
+    assert_eq!(history(&hub, "orders"), ["accepted"]);
+}
+
+#[test]
+fn a_server_in_memory_supports_everything_but_a_cluster_has_no_shared_state() {
+    let commands = [
+        "create orders keep=1d",
+        "schedule chat 1h later",
+        "subscribe jobs group=workers ack=on",
+        "account add ann role=admin",
+    ];
+    let standalone = Hub::with(["--store", "memory"]);
+    for command in commands {
+        standalone.operator().ask(command).ok();
+    }
+    assert!(!standalone.data_dir().join("hubbub.db").exists());
+
+    let cluster = Cluster::with(2, |_, hub| hub.live_only());
+    cluster.wait_joined();
+    for command in commands {
+        let reply = cluster.hub(0).operator().ask(command);
+        assert!(
+            reply.code() == "storage" && reply.whole().to_string().contains("--store postgres"),
+            "{reply:?}"
+        );
+    }
+    cluster.hub(0).operator().ask("publish chat hello").ok();
+    assert_eq!(history(cluster.hub(1), "chat"), ["hello"]);
+}
