@@ -377,7 +377,8 @@ fn earlier(id: MessageId) -> MessageId {
     MessageId { place: MessageId::place_at(id.unix_ms() - CLOCKS_DIFFER_MS), server: 0 }
 }
 
-fn deliver(
+/// Queues a message from the history to a client, for its subscription with this number.
+pub(super) fn deliver(
     message: &Message,
     via: Option<&str>,
     number: u64,

@@ -13,7 +13,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
-on_every_store!(servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost);
+on_every_store!(
+    the_latest_message_of_each_channel_survives_a_restart,
+    servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost
+);
 
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     let reply = hub.operator().ask(&format!("history {channel}"));
@@ -299,4 +302,21 @@ fn a_server_in_memory_supports_everything_but_a_cluster_has_no_shared_state() {
     }
     cluster.hub(0).operator().ask("publish chat hello").ok();
     assert_eq!(history(cluster.hub(1), "chat"), ["hello"]);
+}
+
+fn the_latest_message_of_each_channel_survives_a_restart(disk: &Disk) {
+    let start = || disk.hub().args(["--keep", "door=1d"]).start();
+    let latest = |hub: &Hub| -> Vec<Value> {
+        let mut stream = hub.stream("/door,empty,lamp/json?poll=1&since=latest", &[]);
+        let lines = std::iter::from_fn(|| stream.line());
+        lines.map(|line| serde_json::from_str::<Value>(&line).unwrap()["message"].clone()).collect()
+    };
+    let mut hub = start();
+    for line in ["publish lamp off", "publish lamp on", "publish door open", "publish door shut"] {
+        hub.operator().ask(line).ok();
+    }
+
+    assert_eq!(latest(&hub), ["on", "shut"]);
+    stop(&mut hub);
+    assert_eq!(latest(&start()), ["on", "shut"]);
 }

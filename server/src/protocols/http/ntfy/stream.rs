@@ -8,8 +8,8 @@ use super::filter::{passes, Filtered};
 use super::message::{push_event, push_message, text, EVENT};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
-use crate::operations::{Caller, Ongoing, Server};
-use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
+use crate::operations::{follow_latest, Asker, Caller, Ongoing, Server};
+use hubbub_hub::{Batch, Client, Farewell, Format, Subscription};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::message_id::{MessageId, LENGTH};
@@ -172,10 +172,11 @@ impl Stream {
             topics.split(',').map(subscribe).collect::<Result<_, hubbub_shared::Refusal>>()?;
         server.may_subscribe(&client, &new)?;
         let is_poll = request.is_on(&["x-poll", "poll", "po"]);
-        let since = match since(request, is_poll, batch.now.unix_ms)? {
+        let start = since(request, is_poll, batch.now.unix_ms)?;
+        let since = match start {
             Since::After(id, is_time) => Some((id, is_time)),
             Since::Now => None,
-            Since::Latest => latest(topics, &server.hub),
+            Since::Latest => Some((MessageId::before(batch.now.unix_ms), true)),
         };
         client.begin_stream(&kind.format);
         let mut stream = Stream {
@@ -206,7 +207,11 @@ impl Stream {
         }
         // The reply to a subscription without older messages is the event `open`.
         let id = since.is_none().then_some("open");
-        match server.follow(&stream.caller, id, new, since, batch) {
+        let followed = match start {
+            Since::Latest => follow_latest(Asker { server, caller: &stream.caller, id, batch }, new),
+            _ => server.follow(&stream.caller, id, new, since, batch),
+        };
+        match followed {
             Ok(outcome) => {
                 stream.ongoing.settle(&client, id, outcome, server, batch);
                 stream.is_over = is_poll && stream.ongoing.is_none();
@@ -232,19 +237,8 @@ enum Since {
     Now,
     /// After a message, or after a time, which is the id before it and true.
     After(MessageId, bool),
-    /// With the last message.
+    /// With the last message of each channel.
     Latest,
-}
-
-/// The message before the last one that this server has in memory.
-fn latest(topics: &str, hub: &Hub) -> Option<(MessageId, bool)> {
-    let history = &hub.channels.history;
-    let last = |topic| {
-        let past = hub.channels.find(topic)?.past(hubbub_hub::Since::Start, 1, history);
-        let last = past.iter().map(|(_, record)| record.place).last();
-        last
-    };
-    topics.split(',').filter_map(last).max().map(|place| (history.id(place.saturating_sub(1)), false))
 }
 
 /// Where a stream begins, as the request says: a poll that does not say begins with everything.

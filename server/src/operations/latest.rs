@@ -1,0 +1,62 @@
+//! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
+
+use super::context::{later, Asker, Outcome, Result};
+use super::replay::deliver;
+use crate::cluster::lists;
+use crate::store;
+use hubbub_hub::{Since, Subscription};
+use hubbub_shared::event::Message;
+use hubbub_store::Range;
+
+/// Sends the latest message of each channel in `new`, oldest first, and then all later ones. Wildcards have no latest message.
+///
+/// # Errors
+/// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be read.
+pub fn follow_latest(asker: Asker<'_>, new: Vec<Subscription>) -> Result<Outcome> {
+    let (server, client) = (asker.server, asker.caller.client()?.clone());
+    server.may_subscribe(&client, &new)?;
+    let cursor = server.hub.channels.history.next_id(asker.batch.now.unix_ms, 1);
+    let names: Vec<String> = new.iter().map(|new| new.pattern.to_string()).collect();
+
+    // The messages together must fit into the client's outbox.
+    let max_bytes = server.hub.limits.max_queue / 2;
+    let mut bytes = 0;
+    let in_memory = |name: &String| {
+        let history = (bytes < max_bytes)
+            .then(|| lists::history(&server.hub, name, 1, Since::Start, asker.batch).0)??;
+        history.messages.into_iter().next_back().inspect(|message| bytes += message.data.get().len())
+    };
+    let mut latest: Vec<Option<Message>> = names.iter().map(in_memory).collect();
+
+    let stored = server.engine().ok().map(|engine| {
+        engine.store.query(client.tenant().id, move |reader| {
+            let (mut found, mut bytes) = (Vec::new(), 0);
+            for name in &names {
+                let page = reader.newest(name, Range { after: 0, before: cursor.place }, 1, max_bytes)?;
+                bytes += page.iter().map(|(_, record)| record.bytes() as usize).sum::<usize>();
+                if bytes > max_bytes {
+                    break;
+                }
+                found.push(
+                    page.iter().next().and_then(|(_, record)| store::message(name, &record, cursor.server)),
+                );
+            }
+            Ok(found)
+        })
+    });
+    let stored = async move { futures::future::OptionFuture::from(stored).await.transpose() };
+
+    later(asker, stored, move |asker, stored| {
+        asker.server.may_subscribe(&client, &new)?;
+        for (latest, stored) in latest.iter_mut().zip(stored?.unwrap_or_default()) {
+            *latest = [latest.take(), stored].into_iter().flatten().max_by_key(|message| message.id);
+        }
+        let mut latest: Vec<_> =
+            latest.iter().zip(&new).filter_map(|(message, new)| Some((message.as_ref()?, new))).collect();
+        latest.sort_by_key(|(message, _)| message.id);
+        for (message, subscription) in latest {
+            deliver(message, None, subscription.number, &client, &asker.server.hub, asker.batch);
+        }
+        asker.server.follow(asker.caller, asker.id, new, Some((cursor, true)), asker.batch)
+    })
+}
