@@ -65,11 +65,10 @@ impl Saver {
     /// Saves what has changed, and deletes messages whose time is over. Returns when to do that again.
     pub fn save(&mut self) -> NextSave {
         let started = Instant::now();
-        let is_done = self.save_until(started + AT_A_TIME).and_then(|is_done| {
-            self.sync(started)?;
-            self.clean(started)?;
-            Ok(is_done)
-        });
+        // First, because saving fails until this has made room on a full disk.
+        let cleaned = self.clean(started);
+        let saved = self.save_until(started + AT_A_TIME);
+        let is_done = saved.and_then(|is_done| self.sync(started).and(cleaned).map(|()| is_done));
         let took = started.elapsed();
         let is_all = is_done.as_ref().is_ok_and(|done| *done) && !self.hub.channels.history.await_change();
         let pause = match is_done {
@@ -98,6 +97,9 @@ impl Saver {
                 .clean(Now::read().unix_ms, MAX_DELETED)
                 .inspect_err(|error| log::debug!("cannot delete old messages: {error}"))?;
             self.next_clean = if has_more { now } else { now + IDLE };
+            if self.problem == Some(Kind::Full) {
+                self.note(&Ok(()));
+            }
         }
         Ok(())
     }
@@ -182,6 +184,8 @@ impl Saver {
         };
         if written.is_err() {
             self.hub.channels.history.not_deleted(deleted);
+        } else if !deleted.is_empty() {
+            self.next_clean = Instant::now();
         }
         self.note(&written);
         written
@@ -189,6 +193,10 @@ impl Saver {
 
     /// Tells the operator when the disk fails, and when it works again.
     pub fn note(&mut self, result: &Result<(), Error>) {
+        if result.is_ok() && self.problem == Some(Kind::Full) && self.database.is_nearly_full() {
+            // A small write has fitted.
+            return;
+        }
         let problem = result.as_ref().err().map(|error| error.message.clone());
         let before = std::mem::replace(&mut self.problem, result.as_ref().err().map(|error| error.kind));
         if problem.is_some() == before.is_some() {

@@ -70,6 +70,10 @@ pub trait Database: Send {
     /// Deletes messages of kept channels that are too old or too many, and those of deleted channels: at most `most` in
     /// one transaction, and fewer if they are large. Returns whether there is more to do: call it again then.
     fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error>;
+    /// Returns whether the disk had next to no room for messages at the last transaction, as far as that is known.
+    fn is_nearly_full(&self) -> bool {
+        false
+    }
     /// Copies committed changes from the write-ahead log into the main file, as far as running reads allow.
     fn checkpoint(&mut self) -> Result<(), Error> {
         Ok(())

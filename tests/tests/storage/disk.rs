@@ -59,3 +59,24 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
     drop(hub);
     drop(disk);
 }
+
+#[test]
+fn deleting_the_channel_that_has_filled_the_disk_makes_room() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = Tmpfs::mount(folder.path(), 8 << 20) else { return };
+    let hub = hub::builder().args(["--keep", "big=forever,small=1d"]).data_dir(folder.path()).start();
+    let mut admin = hub.operator();
+    let mut fits = |channel: &str, bytes: usize| {
+        admin.ask(&format!("publish {channel} {}", "x".repeat(bytes))).whole().get("ok").is_some()
+    };
+    let is_healthy = || hub.http("GET /v1/health", &[], "").ok()["healthy"] == true;
+    while fits("big", 100_000) {}
+    while fits("big", 1_000) {}
+    wait::until("the full disk to be reported", || (!is_healthy()).then_some(()));
+
+    hub.operator().ask("delete big").ok();
+    wait::until("room on the disk", || fits("small", 500_000).then_some(()));
+    wait::until("the recovery to be reported", || is_healthy().then_some(()));
+    drop(hub);
+    drop(disk);
+}

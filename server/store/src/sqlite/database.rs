@@ -5,6 +5,7 @@ use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID, LATEST};
+use super::space::Purpose;
 use super::transaction::{delete_oldest, Memory};
 use super::{SqliteReader, SqliteTransaction};
 use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction, Watch};
@@ -144,11 +145,19 @@ impl Sqlite {
         }
     }
 
-    pub(super) fn write(&mut self, durability: Durability) -> Result<SqliteTransaction<'_>, Error> {
+    pub(super) fn write(
+        &mut self,
+        durability: Durability,
+        purpose: Purpose,
+    ) -> Result<SqliteTransaction<'_>, Error> {
         let guard = self.locks.as_mut().map(|(lock, _)| lock.acquire(BUSY_TIMEOUT)).transpose()?;
         let files = self.memory.files.clone();
         let begun = self
             .prepare(durability)
+            .and_then(|()| {
+                self.memory.space.measure(&files);
+                self.memory.space.apply(&self.connection, purpose)
+            })
             .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.memory, guard));
         begun.map_err(|error| files.explain(error))
     }
@@ -199,16 +208,21 @@ impl Database for Sqlite {
     fn begin<'a>(
         &'a mut self,
         durability: Durability,
-        _: &[Adds],
+        adds: &[Adds],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
-        Ok(Box::new(self.write(durability)?))
+        let purpose = if adds.is_empty() { Purpose::Other } else { Purpose::Messages };
+        Ok(Box::new(self.write(durability, purpose)?))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        let mut transaction = self.write(Durability::Disk)?;
+        let mut transaction = self.write(Durability::Disk, Purpose::Other)?;
         // Without a change, SQLite would have nothing to write.
         transaction.touch()?;
         Box::new(transaction).commit()
+    }
+
+    fn is_nearly_full(&self) -> bool {
+        self.memory.space.is_reached(&self.connection).unwrap_or(false)
     }
 
     fn checkpoint(&mut self) -> Result<(), Error> {
@@ -226,7 +240,7 @@ impl Database for Sqlite {
     }
 
     fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error> {
-        let mut transaction = self.write(Durability::Soon)?;
+        let mut transaction = self.write(Durability::Soon, Purpose::Deletion)?;
         let has_more = transaction.part(|transaction| clean(transaction, now_ms, most))?;
         Box::new(transaction).commit()?;
         Ok(has_more)

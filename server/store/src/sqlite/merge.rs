@@ -1,6 +1,7 @@
 //! Merges the file of a server of an earlier version into the shared one, for `hubbubd migrate`.
 
 use super::schema::ACTIVE_SHIFT;
+use super::space::Purpose;
 use super::transaction::BYTES;
 use super::{Sqlite, SqliteReader};
 use crate::migrations::TABLES;
@@ -47,7 +48,7 @@ impl Sqlite {
         drop(copy);
 
         self.connection.execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
-        let mut transaction = self.write(Durability::Disk)?;
+        let mut transaction = self.write(Durability::Disk, Purpose::Other)?;
         let is_merged =
             "SELECT 1 FROM source.server WHERE slot = 0 AND number IN (SELECT server FROM main.merged_file)";
         if transaction.query_opt(is_merged, &[])?.is_some() {

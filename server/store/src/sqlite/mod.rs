@@ -9,6 +9,7 @@ mod lock;
 mod merge;
 mod reader;
 mod schema;
+mod space;
 mod transaction;
 mod watch;
 

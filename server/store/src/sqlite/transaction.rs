@@ -4,6 +4,7 @@ use super::counts::{Channels, Counts};
 use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
+use super::space::{Purpose, SpaceLimit};
 use crate::{Channel, Error, Keep, Kind, Param, Payload, Record, Row, Sql, Taken, ToParam, Transaction};
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::collections::HashSet;
@@ -17,6 +18,7 @@ const MAX_TRIMMED: usize = 10_000;
 pub(crate) struct Memory {
     pub files: Files,
     pub channels: Channels,
+    pub(super) space: SpaceLimit,
     /// The number of this process in message ids.
     pub server: u16,
     /// Whether this process stores its message counts. Lists add up those of the running servers, so only one does.
@@ -39,6 +41,7 @@ impl Memory {
         Memory {
             files,
             channels: Channels::default(),
+            space: SpaceLimit::default(),
             server,
             stores_counts,
             data_version: 0,
@@ -327,6 +330,7 @@ impl Transaction for SqliteTransaction<'_> {
         if self.query_opt(is_done, &[&name, &at_ms])?.is_some() {
             return Ok(());
         }
+        self.part(|this| this.memory.space.apply(this.connection, Purpose::Deletion))?;
         crate::repository::delete_channel_dependents(self, name)?;
         let (last_seq, durable_seq) = self.part(|this| this.abandon(name))?;
         let insert = "INSERT INTO channel (name, created_ms, deleted_ms, cleared_ms, last_seq, durable_seq)

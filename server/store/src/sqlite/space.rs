@@ -1,0 +1,80 @@
+//! Stops the file from growing before the disk is full, so that data can still be deleted.
+//!
+//! A deletion needs space too: it is appended to the write-ahead log, and the log is reused only after a checkpoint.
+
+use super::files::Files;
+use rusqlite::{Connection, Result};
+use std::fs;
+
+const PAGE_BYTES: u64 = 4_096;
+/// The space that is left to the log: twice its length at a checkpoint, or a quarter of a small disk.
+const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
+const MAX_LOG_PAGES: u64 = 4_000;
+/// With this much space left, no transaction can use it up.
+const PLENTY: u64 = 4 << 30;
+/// SQLite's largest `max_page_count`.
+const UNLIMITED: u64 = 0xffff_fffe;
+/// A full database has room again once this many pages are available, so that its state does not flap.
+const ROOMY_PAGES: u64 = 128;
+
+/// What a transaction is for. Later variants may use more of the reserve.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose {
+    Messages = 0,
+    Other = 1,
+    Deletion = 2,
+}
+
+/// The size limit of one connection.
+#[derive(Debug, Default)]
+pub(super) struct SpaceLimit {
+    /// The pages that the file may have for [`Purpose::Messages`], and the reserve in pages. `None` is unlimited.
+    pages: Option<(u64, u64)>,
+    applied: Option<u64>,
+}
+
+impl SpaceLimit {
+    /// Measures the disk. A database in memory has none.
+    pub(super) fn measure(&mut self, files: &Files) {
+        let length = |path| fs::metadata(path).map_or(0, |file| file.len());
+        self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
+            let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+            // Some file systems report no size.
+            (free < PLENTY && total > 0).then(|| {
+                let reserve = MAX_RESERVE.min(total / 4);
+                let usable =
+                    length(files.database.clone()) + length(files.beside("-wal")).min(reserve / 2) + free;
+                (usable.saturating_sub(reserve) / PAGE_BYTES, reserve / PAGE_BYTES)
+            })
+        });
+    }
+
+    /// Limits the file for the following statements. Growing beyond the limit fails with `SQLITE_FULL`.
+    pub(super) fn apply(&mut self, connection: &Connection, purpose: Purpose) -> Result<()> {
+        let mut limit = None;
+        if let Some((pages, reserve)) = self.pages {
+            let used = page_count(connection, "PRAGMA page_count")?;
+            limit = Some(match purpose {
+                Purpose::Deletion => UNLIMITED,
+                _ => (pages + purpose as u64 * reserve / 16).max(used),
+            });
+        }
+        if std::mem::replace(&mut self.applied, limit) != limit {
+            connection.pragma_update(None, "max_page_count", limit.unwrap_or(UNLIMITED) as i64)?;
+            let log_pages = self.pages.map_or(MAX_LOG_PAGES, |(_, reserve)| reserve / 4);
+            connection.pragma_update(None, "wal_autocheckpoint", log_pages as i64)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether messages have next to no room.
+    pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
+        let Some((pages, _)) = self.pages else { return Ok(false) };
+        let unused = pages.saturating_sub(page_count(connection, "PRAGMA page_count")?);
+        Ok(unused + page_count(connection, "PRAGMA freelist_count")? < ROOMY_PAGES)
+    }
+}
+
+fn page_count(connection: &Connection, pragma: &str) -> Result<u64> {
+    connection.prepare_cached(pragma)?.query_row([], |row| row.get::<_, u32>(0)).map(u64::from)
+}
