@@ -2,9 +2,10 @@
 
 use super::Engine;
 use crate::rt;
-use crate::store::Store;
+use crate::store::{ClockMonitor, Store};
 use bytes::Bytes;
 use hubbub_hub::quota::Tenant;
+use hubbub_hub::Now;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
 use hubbub_store::{repository, Error, Sql};
@@ -21,8 +22,6 @@ pub const MIN_CHARGE: usize = 4 << 10;
 const MAX_UPLOAD_MS: i64 = 10 * 60_000;
 /// How often expired attachments are looked for. A guess.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// How long expiry pauses after the database clock has jumped ahead, so that an operator can correct it.
-const PAUSE_AFTER_JUMP: Duration = Duration::from_secs(3_600);
 
 /// The attachments of the hub. All methods fail with `storage` if the database is unavailable.
 pub struct Attachments {
@@ -117,20 +116,16 @@ impl Attachments {
 
     /// Removes expired, orphaned and deleted attachments for as long as the server runs. Writes only if there are any.
     pub async fn clean_up(&self) {
-        let (mut previous, mut paused_until) = (None::<(Instant, i64)>, Instant::now());
+        let mut clock = None;
         loop {
-            let now = Instant::now();
             let read = self.store.query(Tenant::default().id, |sql| {
                 let expired = attachment::expired(sql, RETENTION_MS, MAX_UPLOAD_MS)?;
                 Ok((expired, attachment::needs_purge(sql)?, repository::now_ms(sql)?))
             });
             if let Ok((mut expired, needs_purge, now_ms)) = read.await {
-                let drift_ms =
-                    |(then, then_ms): (Instant, i64)| now_ms - then_ms - (now - then).as_millis() as i64;
-                if previous.replace((now, now_ms)).map_or(0, drift_ms) > CLEANUP_INTERVAL.as_millis() as i64 {
-                    paused_until = now + PAUSE_AFTER_JUMP;
-                }
-                if now < paused_until {
+                // The database's clock decides, and it may be on another machine.
+                let now = Now { instant: Instant::now(), unix_ms: now_ms };
+                if !clock.get_or_insert_with(|| ClockMonitor::new(now)).is_steady(now) {
                     expired.clear();
                 }
                 if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {

@@ -25,8 +25,6 @@ use std::time::{Duration, Instant};
 
 /// How often the last use of a group is stored, and unused groups are deleted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The difference between the wall clock and the monotonic clock beyond which one round of expiry is skipped.
-const MAX_CLOCK_JUMP_MS: u64 = 60_000;
 /// Jobs of a deleted group that one transaction purges. A guess at ten milliseconds.
 const PURGE_BATCH: usize = 1_000;
 /// The dead letters of one commit. A guess at a millisecond of delivering.
@@ -225,13 +223,8 @@ impl Context {
     /// Deletes unused groups. The first round comes after an interval, so that workers can return after a long downtime.
     async fn expire(self) {
         loop {
-            let before = Now::read();
             rt::sleep(EXPIRY_INTERVAL).await;
-            let now = Now::read();
-            let expected_ms = before.unix_ms + (now.instant - before.instant).as_millis() as i64;
-            if now.unix_ms.abs_diff(expected_ms) > MAX_CLOCK_JUMP_MS
-                || self.server.hub.groups.all().is_empty()
-            {
+            if !self.engine.store.may_expire() || self.server.hub.groups.all().is_empty() {
                 continue;
             }
 

@@ -6,6 +6,7 @@
 
 pub mod acl;
 mod archive;
+mod clock;
 mod health;
 mod policy;
 mod saver;
@@ -13,6 +14,7 @@ mod transact;
 
 pub use acl::has_acl;
 pub use archive::{message, OnDisk};
+pub use clock::ClockMonitor;
 pub use policy::RetentionPolicy;
 pub use saver::{as_stored, save_channel};
 
@@ -117,6 +119,7 @@ pub struct Store {
     /// Whether the database is in memory, and ends with the process.
     pub is_in_memory: bool,
     shared: Arc<Shared>,
+    clock: Arc<Mutex<ClockMonitor>>,
     /// One item for each of [`Shared::reads`].
     reads: async_channel::Sender<()>,
     next_read: AtomicU64,
@@ -169,7 +172,7 @@ impl Store {
             doubts: Vec::new(),
             results: results.clone(),
         };
-        let queue = shared.clone();
+        let (queue, clock) = (shared.clone(), writer.saver.clock.clone());
         let read = move || {
             while to_read.recv_blocking().is_ok() {
                 let Some((_, read)) = queue.reads.lock().pop() else { continue };
@@ -186,6 +189,7 @@ impl Store {
         Ok(Store {
             is_in_memory,
             shared,
+            clock,
             reads,
             next_read: AtomicU64::new(0),
             results: received,
@@ -199,6 +203,11 @@ impl Store {
         queue.bytes += job.bytes();
         queue.jobs.push(job);
         self.shared.more.notify_one();
+    }
+
+    /// Returns whether data may be deleted for its age. It may not for an hour after the wall clock has jumped.
+    pub fn may_expire(&self) -> bool {
+        self.clock.lock().is_steady(hubbub_hub::Now::read())
     }
 
     /// Whether there is memory for so many bytes more that wait to be written.

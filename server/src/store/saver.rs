@@ -3,10 +3,12 @@
 //! It takes its time: if more is published than the disk takes, some channels wait, and their older messages are out of
 //! date before they are saved.
 
+use super::clock::ClockMonitor;
 use super::Then;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, Past, Retention, SysEvent, Topic, Unsaved};
 use hubbub_store::{self as store, Adds, Database, Durability, Error, Kind, Record, Transaction};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,6 +45,7 @@ pub struct Saver {
     results: Sender<Vec<Then>>,
     /// What is wrong with the disk, if it failed last time.
     pub problem: Option<Kind>,
+    pub(super) clock: Arc<Mutex<ClockMonitor>>,
     /// When to delete old messages again.
     next_clean: Instant,
     /// When to sync what was saved, if it is not yet.
@@ -57,6 +60,7 @@ impl Saver {
             hub: hub.clone(),
             results,
             problem: None,
+            clock: Arc::new(Mutex::new(ClockMonitor::new(Now::read()))),
             next_clean: Instant::now(),
             next_sync: None,
         }
@@ -92,9 +96,12 @@ impl Saver {
 
     fn clean(&mut self, now: Instant) -> Result<(), Error> {
         if self.next_clean <= now {
+            // At the epoch nothing is too old, but deleted channels and byte limits still apply.
+            let wall = Now::read();
+            let now_ms = if self.clock.lock().is_steady(wall) { wall.unix_ms } else { 0 };
             let has_more = self
                 .database
-                .clean(Now::read().unix_ms, MAX_DELETED)
+                .clean(now_ms, MAX_DELETED)
                 .inspect_err(|error| log::debug!("cannot delete old messages: {error}"))?;
             self.next_clean = if has_more { now } else { now + IDLE };
             if self.problem == Some(Kind::Full) {

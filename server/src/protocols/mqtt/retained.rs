@@ -317,7 +317,8 @@ impl Task {
             (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.holds))
         };
 
-        let (batch, has_expired, not_before_ms) = (updates.clone(), self.has_expired, self.saved_ms);
+        let has_expired = self.has_expired && store.may_expire();
+        let (batch, not_before_ms) = (updates.clone(), self.saved_ms);
         let work = move |sql: &mut dyn hubbub_store::Transaction| {
             if has_expired {
                 retained::delete_expired(sql)?;
@@ -342,7 +343,8 @@ impl Task {
                 if saved.versions.start == self.version {
                     self.version = saved.versions.end;
                 }
-                (self.saved_ms, self.has_expired) = (saved.now_ms, false);
+                self.saved_ms = saved.now_ms;
+                self.has_expired &= !has_expired;
                 cache.server.cluster.peers.hints.announce(Hint::Retained);
             }
             Err(_) => {

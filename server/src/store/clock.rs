@@ -1,0 +1,52 @@
+//! Detects jumps of the wall clock, which must not expire data.
+
+use hubbub_hub::Now;
+use std::time::{Duration, Instant};
+
+/// A larger difference between the wall clock and the monotonic clock is a jump. NTP slews by far less.
+const TOLERANCE_MS: i64 = 60_000;
+/// How long expiry pauses after a jump, for the clock to be corrected.
+const PAUSE: Duration = Duration::from_secs(3_600);
+
+/// Compares the wall clock with the monotonic clock.
+pub struct ClockMonitor {
+    last: Now,
+    paused_until: Option<Instant>,
+}
+
+impl ClockMonitor {
+    /// Creates a monitor for a clock that shows `now`.
+    pub fn new(now: Now) -> ClockMonitor {
+        ClockMonitor { last: now, paused_until: None }
+    }
+
+    /// Returns whether the wall clock has not jumped within the last hour.
+    pub fn is_steady(&mut self, now: Now) -> bool {
+        let jump_ms = now.unix_ms - self.last.unix_ms - now.since(self.last).as_millis() as i64;
+        self.last = now;
+        if jump_ms.abs() > TOLERANCE_MS {
+            log::warn!(seconds = jump_ms / 1000; "the clock has jumped; no data expires for an hour");
+            self.paused_until = Some(now.instant + PAUSE);
+        }
+        self.paused_until.is_none_or(|until| until <= now.instant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_pauses_expiry_for_an_hour() {
+        let start = Now::read();
+        let at = |elapsed_s: u64, ahead_s: i64| Now {
+            instant: start.instant + Duration::from_secs(elapsed_s),
+            unix_ms: start.unix_ms + 1000 * (elapsed_s as i64 + ahead_s),
+        };
+        let mut monitor = ClockMonitor::new(start);
+
+        let steady = [at(10, 1), at(20, 86_400), at(30, 0), at(3_620, 0), at(3_630, 0)]
+            .map(|now| monitor.is_steady(now));
+        assert_eq!(steady, [true, false, false, false, true]);
+    }
+}
