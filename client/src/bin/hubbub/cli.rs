@@ -208,7 +208,7 @@ const GROUPS: [(&str, &str); 5] = [
 ];
 
 /// Commands that share a row of `--help`, so that it fits on a screen. They stand side by side in [`Command`].
-const SHARED: [(&str, &str); 10] = [
+const SHARED: [(&str, &str); 11] = [
     ("create, delete", "Create a channel that stays, or delete one"),
     ("clients, who", "List the clients, or the subscribers of a channel"),
     ("services, groups", "List services, or groups whose members acknowledge messages"),
@@ -218,6 +218,7 @@ const SHARED: [(&str, &str); 10] = [
     ("account, token", "Add, change or delete accounts, and tokens for programs"),
     ("kick, ban, unban", "Close somebody's connections, or keep somebody out"),
     ("ping, bench", "Measure round trips to the server, or its throughput"),
+    ("import, mqtt", "Import exported messages, or manage MQTT's stored state"),
     ("completions, man", "Print a completion script for a shell, or the manual page"),
 ];
 

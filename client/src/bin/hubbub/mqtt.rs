@@ -13,21 +13,25 @@ use serde_json::{json, Value};
 #[derive(Debug, Subcommand)]
 pub enum MqttCommand {
     /// List the retained messages
+    #[command(after_help = "Example:\n  hubbub mqtt retained 'home.>'")]
     Retained {
         /// List only channels that match this pattern
         pattern: Option<String>,
     },
     /// Delete a retained message
+    #[command(after_help = "Example:\n  hubbub mqtt unretain home.kitchen.temp")]
     Unretain {
         /// Its channel
         channel: String,
     },
     /// List the persistent sessions
+    #[command(after_help = "Example:\n  hubbub mqtt sessions")]
     Sessions {
         /// List only those with this client id or client name
-        name: Option<String>,
+        client: Option<String>,
     },
     /// Delete a persistent session with its messages
+    #[command(after_help = "Example:\n  hubbub mqtt discard 17")]
     Discard {
         /// Its id in the list
         id: String,
@@ -40,7 +44,7 @@ pub async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure>
     let _ = globals.become_operator(&client).await;
     match command {
         MqttCommand::Retained { pattern } => retained(globals, client, pattern).await,
-        MqttCommand::Sessions { name } => sessions(globals, client, name).await,
+        MqttCommand::Sessions { client: name } => sessions(globals, client, name).await,
         MqttCommand::Discard { id } => {
             let said = format!("discarded session {}\n", shown(&id));
             globals
