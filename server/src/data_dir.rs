@@ -4,6 +4,7 @@
 //! lost data. Its first line is a [`Location`]. Each further line is a [`Flag`].
 
 use crate::files;
+use anyhow::{bail, Context};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -30,6 +31,33 @@ pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
     Ok(Marker::new(data_dir)
         .location()?
         .map_or_else(|| ["", "-wal", ".lock"].into_iter().any(exists), |it| it == Location::Own))
+}
+
+/// Follows [`Location::Shared`] from a directory, and returns the one that has the SQLite file.
+pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
+    let mut visited = Vec::new();
+    let mut directory = data_dir.to_owned();
+    while let Some(Location::Shared(next)) = Marker::new(&directory).location()? {
+        if visited.contains(&next) {
+            return Err(io::Error::other(format!("the marker in {} leads back to itself", next.display())));
+        }
+        visited.push(std::mem::replace(&mut directory, next));
+    }
+    Ok(directory)
+}
+
+/// Locks a data directory until the result is dropped. Servers share a database, but each has its own operator token.
+pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
+    let context = || format!("cannot lock {}", data_dir.display());
+    let directory = File::open(data_dir).with_context(context)?;
+    if let Err(fs::TryLockError::WouldBlock) = directory.try_lock() {
+        bail!(
+            "another server uses the data directory {}: give this one another --data-dir",
+            data_dir.display()
+        );
+    }
+    // Some network file systems cannot lock a directory. The pid file still protects it.
+    Ok(directory)
 }
 
 /// A fact that the marker records permanently.

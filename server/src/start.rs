@@ -55,11 +55,13 @@ pub struct Started {
     pub held: Held,
 }
 
-/// Dropped at the end, in this order: first the run file, so that nobody finds the server any more, then the
-/// pid file.
+/// Dropped at the end, in this order: first the run file, so that nobody finds the server any more, and last
+/// the pid file.
 pub struct Held {
     /// The file in the run folder.
     _registered: Registered,
+    /// The lock on the data directory.
+    _data_dir: std::fs::File,
     /// The pid file.
     pub pid_file: PidFile,
 }
@@ -80,6 +82,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let pid_file = PidFile::acquire(&pid_path)?;
     crate::files::create_private_dir(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
+    let data_dir_lock = crate::data_dir::lock(&data_dir)?;
     crate::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
     let database = database::open(config, &data_dir, &name, &running)?;
@@ -161,7 +164,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         pid_file: from_root(&pid_path)?,
     };
     let registered = run_dir.register(&run, &guard).with_context(context)?;
-    let held = Held { _registered: registered, pid_file };
+    let held = Held { _registered: registered, _data_dir: data_dir_lock, pid_file };
     drop(guard);
     Ok(Started { cluster, services, listener, others, peer_port, run_dir, data_dir, database, serving, held })
 }

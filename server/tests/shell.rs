@@ -127,7 +127,7 @@ fn a_failed_start_keeps_the_operator_token_of_the_running_hub() {
 
     let pid_file = dir.path().join("other.pid");
     let (code, _, error) = run(dir.path(), &["--pid-file", pid_file.to_str().unwrap()]);
-    assert_eq!((code, error.contains("another server uses this database")), (Some(1), true), "{error}");
+    assert_eq!((code, error.contains("another server uses the data directory")), (Some(1), true), "{error}");
     assert_eq!(token(), before);
 }
 

@@ -281,13 +281,17 @@ fn one_default_directory_is_adopted_and_several_need_a_merge() {
             fs::rename(root.join(server), root.join("hubbub").join(server)).unwrap();
         }
         // The harness reads the operator token from there.
-        let server = || fixture.server("gamma").default_data_dir(root).data_dir(&root.join("hubbub/gamma"));
+        let server = |name: &str| {
+            fixture.server(name).default_data_dir(root).data_dir(&root.join("hubbub").join(name))
+        };
 
+        // Only its own server adopts a file, because it may belong to another cluster.
+        assert!(server("gamma").try_start().err().unwrap().contains("hubbubd migrate"));
         if servers.len() > 1 {
-            assert!(server().try_start().err().unwrap().contains("hubbubd migrate"));
+            assert!(server("alpha").try_start().err().unwrap().contains("hubbubd migrate"));
             migrate(&fixture, &[]).ok();
         }
-        let hub = server().start();
+        let hub = server("alpha").start();
         fixture.check_access(&hub);
         fixture.check_channels(&hub);
         fixture.check_attachment(&hub);

@@ -365,7 +365,7 @@ fn questionable_values_cause_warnings() {
     assert!(odd(&["--max-queue", "64KiB"], &[]).contains("max-frame (1MiB)"));
     assert!(odd(&[], &[("HUBBUB_LISTN", "x")]).contains("HUBBUB_LISTEN"));
     let far = ["--join", "beta", "--peer-listen", "127.0.0.1:7412", "--cluster-secret", "0123456789abcdef"];
-    assert!(odd(&far, &[]).contains("0.0.0.0:7412 would be reachable"));
+    assert!(odd(&far, &[("HUBBUB_STORE", "memory")]).contains("0.0.0.0:7412 would be reachable"));
     assert_eq!(odd(&["--max-clients", "960", "--max-queue", "1MiB"], &[]), "");
 }
 

@@ -85,14 +85,13 @@ pub fn rotate_secret(
 
 /// Returns the directory of the SQLite file that the options select.
 fn with_file(wanted: &Finding) -> anyhow::Result<PathBuf> {
-    let folder = database_dir(wanted)?;
+    let folder = crate::data_dir::resolve(&database_dir(wanted)?)?;
     match Marker::new(&folder).location()? {
         Some(Location::Postgres(store)) => {
             bail!(
                 "this server keeps its data in {store}: copy that with pg_dump, and check it with pg_amcheck"
             )
         }
-        Some(Location::Shared(directory)) => Ok(directory),
-        Some(Location::Own) | None => Ok(folder),
+        _ => Ok(folder),
     }
 }

@@ -3,7 +3,7 @@
 //! All servers must be stopped. No source is deleted, nor a file that is replaced.
 
 use crate::config::Finding;
-use crate::data_dir::{has_own_database, Flag, Location, Marker, SQLITE_FILE};
+use crate::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_FILE};
 use crate::{files, upgrade};
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
@@ -127,11 +127,7 @@ pub fn migrate_from(wanted: &Finding, store: &Address, out: &mut impl Write) -> 
 
 /// Returns the directory of the SQLite file that a server with these options uses.
 fn target(wanted: &Finding) -> anyhow::Result<PathBuf> {
-    Ok(match (&wanted.database_dir, Marker::new(&wanted.data_dir).location()?) {
-        (Some(directory), _) => directory.clone(),
-        (None, Some(Location::Shared(directory))) => directory,
-        (None, _) => wanted.data_dir.clone(),
-    })
+    Ok(resolve(wanted.database_dir.as_ref().unwrap_or(&wanted.data_dir))?)
 }
 
 fn open(directory: &Path) -> anyhow::Result<Sqlite> {

@@ -170,6 +170,7 @@ fn unused_file(
         (None, Some(directory)) if !has_own_database(data_dir)? => directory.clone(),
         _ => data_dir.to_owned(),
     };
+    let home = crate::data_dir::resolve(&home)?;
     let (marker, file) = (Marker::new(&home), home.join(SQLITE_FILE));
     if let Some(Location::Postgres(_)) = marker.location()? {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Decides which SQLite file a server uses, so that the servers of a local cluster share one.
 
 use crate::config::Config;
-use crate::data_dir::{has_own_database, Location, Marker, SQLITE_FILE};
+use crate::data_dir::{has_own_database, resolve, Location, Marker, SQLITE_FILE};
 use crate::upgrade;
 use anyhow::{bail, Context};
 use hubbub_shared::run::RunFile;
@@ -28,12 +28,20 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
     });
 
     let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
+        (Some(directory), ..) if resolve(directory)? != *directory => (resolve(directory)?, true),
+        (Some(directory), Some(Location::Shared(earlier)), _) if !has_own_database(directory)? => bail!(
+            "the data of this server is in {}, and its cluster has no database in {}. Check --cluster, or delete {} to \
+             start without that data and its accounts",
+            earlier.display(),
+            directory.display(),
+            marker.path().display()
+        ),
         (Some(directory), ..) => {
             crate::files::create_private_dir(directory)?;
             upgrade::adopt_default_directories(directory, data_dir)?;
             (directory.clone(), false)
         }
-        (None, Some(Location::Shared(directory)), _) => (directory, true),
+        (None, Some(Location::Shared(directory)), _) => (resolve(&directory)?, true),
         (None, None, Some((server, directory))) if !has_own_database(data_dir)? => {
             log::info!(
                 server = server.as_str(), database:% = directory.join(SQLITE_FILE).display();

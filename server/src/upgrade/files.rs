@@ -42,7 +42,7 @@ pub fn unmerged_directories(home: &Path) -> io::Result<Vec<PathBuf>> {
 /// If the server's own file is the only one, it is copied there.
 ///
 /// # Errors
-/// Fails with instructions if there are several files to merge.
+/// Fails with instructions if there are other files to merge.
 pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_home = has_own_database(home)?;
     // The first server of any cluster has the directory in which the default cluster has its file.
@@ -58,13 +58,14 @@ pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result
 
     match &sources[..] {
         [] => Ok(()),
-        [source] if !has_home => copy(source, home).with_context(|| {
+        // The file of another server may belong to another cluster.
+        [source] if !has_home && source == data_dir => copy(source, home).with_context(|| {
             format!("cannot copy the database in {} to {}", source.display(), home.display())
         }),
         _ => {
             let sources: Vec<_> = sources.iter().map(|source| source.display().to_string()).collect();
             bail!(
-                "the servers of a machine now share one database, but there are several. Stop all servers, and merge them \
+                "the servers of a machine now share one database, but earlier files are left. Stop all servers, and merge them \
                  with `hubbubd migrate --data-dir {} {}`. Move away those that belong to another cluster first",
                 home.display(),
                 sources.join(" ")

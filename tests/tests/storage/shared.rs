@@ -223,6 +223,19 @@ fn without_a_data_directory_the_database_depends_only_on_the_cluster() {
 }
 
 #[test]
+fn the_default_directory_follows_its_merged_database() {
+    let (home, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let default = || hub::builder().name("a").default_data_dir(home.path()).start();
+    stop(&mut default());
+    stop(&mut hub::builder().data_dir(other.path()).start());
+    let (target, source) = (other.path().to_str().unwrap(), home.path().join("hubbub"));
+    hubbubd(&["migrate", "--data-dir", target, source.to_str().unwrap()], home.path()).ok();
+
+    let merged = other.path().canonicalize().unwrap().join("hubbub.db");
+    assert_eq!(default().ready()["database"], merged.to_str().unwrap());
+}
+
+#[test]
 fn neither_a_restored_copy_nor_another_database_can_join() {
     let cluster = Cluster::joined(2);
     let (alpha, copy) = (cluster.hub(0), tempfile::tempdir().unwrap());
