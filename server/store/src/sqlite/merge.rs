@@ -19,7 +19,7 @@ impl Sqlite {
     /// The merge is one transaction. Returns false if the file was merged before.
     ///
     /// # Errors
-    /// [`Kind::Other`] if the source was already upgraded and has more than history.
+    /// [`Kind::Other`] if the source was already upgraded and has more than history, or is a copy of a merged file.
     pub fn merge(&mut self, source: &Path) -> Result<bool, Error> {
         // The schema migrations run on a copy.
         let scratch = self.memory.files.beside(".merging");
@@ -49,11 +49,23 @@ impl Sqlite {
 
         self.connection.execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
         let mut transaction = self.write(Durability::Disk, Purpose::Other)?;
-        let is_merged =
-            "SELECT 1 FROM source.server WHERE slot = 0 AND number IN (SELECT server FROM main.merged_file)";
-        if transaction.query_opt(is_merged, &[])?.is_some() {
-            return Ok(false);
+        let path = &*source.to_string_lossy();
+        let merged_from = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number WHERE slot = 0";
+        if let Some(row) = transaction.query_opt(merged_from, &[])? {
+            let earlier: &str = row.get(0)?;
+            if earlier == path {
+                return Ok(false);
+            }
+            let message = format!(
+                "it has the same server number as the file from {earlier}, so one is probably a copy of the other, and \
+                 their message ids would collide. Move its channels with `hubbub history --export` and `hubbub import`"
+            );
+            return Err(Error::new(Kind::Other, message));
         }
+        transaction.execute(
+            "INSERT OR IGNORE INTO main.merged_file SELECT number, $1 FROM source.server",
+            &[&path],
+        )?;
         let script = include_str!("merge.sql")
             .replace("{BYTES}", BYTES)
             .replace("{ACTIVE_SHIFT}", &ACTIVE_SHIFT.to_string());

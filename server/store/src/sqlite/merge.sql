@@ -76,5 +76,3 @@ WHERE CASE
         0
     )
 END;
-
-INSERT OR IGNORE INTO main.merged_file SELECT number FROM source.server;
