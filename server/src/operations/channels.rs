@@ -21,6 +21,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_hubs_own, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply, SubscribedReply, TopicReply};
+use hubbub_store::repository;
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -101,10 +102,33 @@ fn not_hubs_own(channel: &str, what: &str) -> Result<()> {
 }
 
 pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, batch } = call;
-    let name = command.required("channel")?;
-    let name = channel_str(&name)?;
-    not_hubs_own(name, "delete")?;
+    let (server, caller) = (call.server, &*call.caller);
+    let name = call.command.required("channel")?;
+    let name = channel_str(&name)?.to_owned();
+    not_hubs_own(&name, "delete")?;
+    existing(&server.hub, &name)?;
+    check_owner(server, caller, &name, "delete it")?;
+    let is_trusted = server.access.is_plain() || server.access.is_admin(caller.login.as_deref());
+    let Some(store) = server.store.as_ref().filter(|_| !is_trusted) else {
+        return delete_channel(call.asker(), &name);
+    };
+
+    // The deletion cascades to rows that other users may own.
+    let channel = name.clone();
+    let is_used =
+        store.query(caller.client()?.tenant().id, move |sql| repository::has_pending_work(sql, &channel));
+    super::later(call.asker(), is_used, move |asker, is_used| {
+        if is_used? {
+            let message =
+                format!("{name} has schedules, jobs or a retained message, so only an admin can delete it");
+            return Err(Refusal::new(Code::NotAllowed, message));
+        }
+        delete_channel(asker, &name)
+    })
+}
+
+fn delete_channel(asker: Asker<'_>, name: &str) -> Result<Outcome> {
+    let Asker { server, caller, id, batch } = asker;
     let channel = existing(&server.hub, name)?;
     check_owner(server, caller, name, "delete it")?;
     let known = channel.kept().flatten().map_or(0, |topic| topic.at_ms.saturating_add(1));
@@ -116,7 +140,7 @@ pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
     let Some(store) = &server.store else { return done(said) };
     // Every transaction begins with the pending deletions, which cascade to the retained message.
     let committed = store.transact(|_| Ok(()));
-    super::later(Call { server, caller, command, batch }.asker(), committed, |asker, committed| {
+    super::later(Asker { server, caller, id, batch }, committed, |asker, committed| {
         committed?;
         asker.server.cluster.peers.hints.announce(crate::engine::Hint::Retained);
         done(said)

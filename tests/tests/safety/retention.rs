@@ -230,6 +230,19 @@ fn the_creator_of_a_channel_cannot_erase_what_others_publish() {
 }
 
 #[test]
+fn the_creator_of_a_channel_cannot_delete_the_schedules_of_others() {
+    let hub = Hub::start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    let id = operator.ask("schedule alerts 1h overdue").json()["id"].as_str().unwrap().to_owned();
+
+    eve.ask("create alerts").ok();
+    assert_eq!(eve.ask("delete alerts").code(), "not-allowed");
+    operator.ask(&format!("cancel {id}")).ok();
+    eve.ask("delete alerts").ok();
+}
+
+#[test]
 fn a_flood_of_new_channels_on_a_peer_evicts_no_local_one() {
     let cluster = Cluster::with(2, |_, builder| builder.args(["--max-channels", "50"]));
     cluster.wait_joined();

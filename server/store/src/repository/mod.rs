@@ -24,6 +24,13 @@ pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(),
     Ok(())
 }
 
+/// Returns whether a channel has jobs, such as schedules and queued messages, or a retained message.
+pub fn has_pending_work(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1)
+        OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
+    sql.query_one(select, &[&channel])?.get(0)
+}
+
 /// Excludes other servers that call this until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
     sql.query_one("SELECT origin FROM hub FOR UPDATE", &[]).map(drop)
