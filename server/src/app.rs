@@ -135,6 +135,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
             joining::linked(&shell, &expected, &config.cluster).await;
+            protocols.on_linked().await;
             if let Some(groups) = &groups {
                 groups.on_linked().await;
             }

@@ -63,7 +63,6 @@ impl GroupTasks {
         let (wake_maintenance, maintenance) = async_channel::bounded(1);
         rt::spawn(context.clone().watch(wake_maintenance));
         rt::spawn(context.clone().maintain(maintenance));
-        rt::spawn(context.clone().relay_dead_letters());
         rt::spawn(context.clone().expire());
         Ok(Some(GroupTasks { context, stop, stopped }))
     }
@@ -73,6 +72,8 @@ impl GroupTasks {
         let Context { server, engine, .. } = &self.context;
         // Hints were lost until now. After an error, the next poll repeats this.
         let _ = self.context.reload().await;
+        // Only now can dead letters reach the subscribers on other servers.
+        rt::spawn(self.context.clone().relay_dead_letters());
 
         let others = server.cluster.everyone();
         if others.servers.is_empty() && others.missing.is_empty() && !server.hub.groups.all().is_empty() {

@@ -69,6 +69,11 @@ impl Protocols {
         self.mqtt.start(writer).await
     }
 
+    /// Catches up with the cluster. Call it once this server is linked, before it accepts clients.
+    pub async fn on_linked(&self) {
+        self.mqtt.on_linked().await;
+    }
+
     /// Saves what they write behind. Call it when all clients are closed.
     pub async fn flush(&self) {
         self.mqtt.flush().await;

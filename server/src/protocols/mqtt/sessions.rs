@@ -117,15 +117,22 @@ impl Mqtt {
         self.retained.start(writer).await?;
 
         let buffer = self.buffer.clone();
-        let runtime = self.runtime.get_or_init(|| Runtime {
+        self.runtime.get_or_init(|| Runtime {
             engine: Engine { store, hints: self.server.cluster.peers.hints.clone() },
             writer: writer.clone(),
             barrier: Barrier::start("mqtt-sessions", &self.server, writer, move || buffer.sync()),
         });
         self.start_sync().await?;
         self.start_dispatch();
-        self.start_timers(runtime);
         Ok(())
+    }
+
+    /// Catches up with the cluster, and starts to publish delayed wills. Call it once this server is linked.
+    pub async fn on_linked(self: &Arc<Self>) {
+        let Some(runtime) = self.runtime.get() else { return };
+        // Hints were lost until now.
+        let _ = self.buffer.sync().await;
+        self.start_timers(runtime);
     }
 
     /// Ends all connections' sessions, and commits what is written behind.

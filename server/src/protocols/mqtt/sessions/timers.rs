@@ -36,6 +36,11 @@ impl Mqtt {
             let consumer = engine.consumer(timers);
             loop {
                 let jobs = consumer.claim(CLAIM).await;
+                // The links may be closed already, so these are left to another server.
+                if writer.hub.is_draining() {
+                    let _ = consumer.nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO).await;
+                    return;
+                }
                 let (mut batch, mut commits, mut dropped) = (Batch::new(Now::read()), Vec::new(), Vec::new());
                 for job in jobs {
                     let lease = job.lease;
