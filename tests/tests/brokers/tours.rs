@@ -60,6 +60,12 @@ fn tour_of_mqtt(start: fn(&str, &[&str]) -> Option<Program>, script: &str) {
         });
         let headers = serde_json::json!({"mqtt-qos": "1"});
         admin.ask_object(serde_json::json!({"op": "publish", "channel": "team.missed", "data": line, "headers": headers})).ok();
+        // Only an MQTT publisher's reply waits for the session's queue.
+        let has_stored =
+            |session: &serde_json::Value| session["expires_at"].is_string() && session["queued"] == 1;
+        wait::until("the message to be stored", || {
+            admin.ask("sessions").json()["sessions"].as_array()?.iter().any(has_stored).then_some(())
+        });
         cluster.wait_joined();
         if line == "restart" {
             cluster.terminate(0);
