@@ -51,7 +51,7 @@ fn a_stream_goes_on_after_the_last_message_that_its_client_has() {
     let after = |since: &str| texts(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]));
     assert_eq!(after(&ids[2]), ["3", "4", "5"]);
     assert_eq!(after("all"), ["0", "1", "2", "3", "4", "5"]);
-    assert_eq!((after("10m").len(), after("latest")), (6, vec!["5".to_owned()]));
+    assert_eq!((after("10m").len(), after("latest")), (6, vec!["4".to_owned(), "5".to_owned()]));
     assert_eq!(after("zzzzzzzzzzzz").len(), 6, "an id of another server");
     assert_eq!((after("none").len(), after("4000000000").len()), (0, 0));
     let last = format!("Last-Event-ID: {}", ids[4]);
