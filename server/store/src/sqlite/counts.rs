@@ -5,8 +5,8 @@ use super::schema::ACTIVE_SHIFT;
 use rusqlite::{params, Connection, OptionalExtension, Result};
 use std::collections::HashMap;
 
-/// Channels that are remembered. A guess: some 20 MB. Beyond it, all are forgotten.
-const MAX_CHANNELS: usize = 1 << 17;
+/// The cache is cleared when it has more channels. It takes up to 3 MB, which a server that is short of memory cannot reclaim.
+const MAX_CHANNELS: usize = 12_000;
 
 /// The counts of one channel.
 #[derive(Debug, Clone, Default)]
