@@ -59,7 +59,7 @@ fn fail_over(after_messages: u64, is_replica_late: bool) {
         assert_eq!(promises(cluster.hub(0), "unavailable")["healthy"], false);
         assert!(hubbub(cluster.hub(0), ["servers"]).ok().contains("kept channels refuse messages for now"));
         let mut bob = cluster.client(0, Encoding::Text);
-        assert!(bob.ask("publish logs.shop now?").refusal().1.contains("takes no messages right now"));
+        assert!(bob.ask("publish logs.shop now?").refusal().1.contains("accepts no writes right now"));
         bob.ask("publish chat still here").ok();
         assert_eq!(eve.event().get("data"), "still here");
 
@@ -99,7 +99,7 @@ fn nothing_is_acknowledged_that_the_replica_does_not_have() {
 
     replica.kill();
     assert_eq!(promises(&hub, "no-replica")["healthy"], false);
-    assert!(bob.ask_object(keyed("third")).refusal().1.contains("is not kept"));
+    assert!(bob.ask_object(keyed("third")).refusal().1.contains("was not stored"));
     primary.set("synchronous_standby_names = ''");
     promises(&hub, "one-machine");
     insist(&mut bob, "third");
