@@ -120,7 +120,7 @@ fn a_lost_write_ahead_log_undoes_no_logout() {
 fn rows_that_a_salvage_has_lost_fail_the_check_and_stop_the_start() {
     for (loss, remedy) in [
         ("DELETE FROM channel", "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"),
-        ("DELETE FROM hub", "INSERT INTO hub VALUES ('hub-repaired', NULL)"),
+        ("DELETE FROM hub", "INSERT INTO hub (origin) VALUES ('hub-repaired')"),
     ] {
         let disk = Store::Sqlite.disk().unwrap();
         let token = create_closed_hub(&disk);

@@ -336,11 +336,13 @@ fn missing(files: &Files) -> Error {
 /// Fails with [`Kind::Damaged`] and a remedy if rows are missing that the server relies on, as after a salvage.
 pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
     if schema::version(connection)? >= schema::FIRST_SHARED {
-        for (table, row) in [("hub", "'hub-repaired', NULL"), ("cluster_secret", "hex(randomblob(32)), 0")] {
+        for (table, row) in [
+            ("hub", "(origin) VALUES ('hub-repaired')"),
+            ("cluster_secret", "VALUES (hex(randomblob(32)), 0)"),
+        ] {
             let select = format!("SELECT EXISTS (SELECT * FROM {table})");
             if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
-                let message =
-                    format!("the table {table} is empty; repair it with INSERT INTO {table} VALUES ({row})");
+                let message = format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
                 return Err(Error::new(Kind::Damaged, message));
             }
         }
