@@ -22,7 +22,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("protocols", &["access", "engine", "operations", "net", "config"]),
     ("groups", &["cluster", "engine", "net", "operations"]),
     ("config", &[]),
-    ("control", &["config", "cluster"]),
+    ("control", &["config", "cluster", "access", "store"]),
 ];
 
 /// One source file of a crate.

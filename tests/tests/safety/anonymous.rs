@@ -117,8 +117,8 @@ fn the_operator_cannot_be_banned() {
 fn a_server_closes_when_an_unlinked_one_on_its_database_creates_an_account() {
     let Some(postgres) = postgres::shared() else { return };
     let url = postgres.database();
-    let [alpha, beta] =
-        ["alpha", "beta"].map(|name| hub::builder().name(name).args(["--store", &url]).start());
+    let [alpha, beta] = ["alpha", "beta"]
+        .map(|name| hub::builder().name(name).args(["--store", &url, "--cluster", name]).start());
     let mut anonymous = beta.client(Encoding::Text);
     anonymous.ask("subscribe ops").ok();
     assert!(anonymous.ask("servers").ok().starts_with("1 server;"));

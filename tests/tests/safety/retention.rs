@@ -180,9 +180,9 @@ fn only_keep_none_on_a_peer_removes_a_stored_retention() {
 fn a_topic_from_a_peer_with_the_rule_keeps_a_stored_retention() {
     let disk = Store::Sqlite.disk().unwrap();
     run(&disk, &["--keep", "audit=9h"], &["create audit first"]);
-    let beta = hub::builder().name("beta").args(["--keep", "audit=9h"]).start();
+    let mut alpha = disk.hub().start();
+    let beta = hub::builder().name("beta").args(["--keep", "audit=9h"]).run_dir(alpha.run_dir()).start();
     beta.operator().ask("create audit second").ok();
-    let mut alpha = disk.hub().run_dir(beta.run_dir()).start();
 
     let mut operator = alpha.operator();
     wait::until("the topic", || (operator.ask("topic audit").json()["topic"] == "second").then_some(()));

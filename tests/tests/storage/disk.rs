@@ -39,12 +39,15 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
         bob> publish ops still here
         bob= ok published ops to 1
         eve< [ops] bob: still here
-        bob> publish alerts lost?
-        bob= error storage: …
         bob> history ops
         bob= …still here
         bob= ok 1 message
         ",
+    );
+    // A short message may still fit into a page that is in use.
+    assert_eq!(
+        hub.client(Encoding::Json).ask(&format!("publish alerts {}", "y".repeat(50_000))).code(),
+        "storage"
     );
     std::fs::remove_file(ballast).unwrap();
     wait::until("room on the disk", || {
