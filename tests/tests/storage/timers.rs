@@ -147,7 +147,8 @@ fn each_schedule_is_published_once(cluster: &Cluster) {
         bob.ask(&format!("schedule ops {}ms {text}", 1 + n % 7 * 10)).ok();
     }
 
-    wait::until("all timers to fire", || listed(&mut bob, "id").is_empty().then_some(()));
+    wait::until("all timers to fire", || (data(&mut bob, "ops").len() >= expected.len()).then_some(()));
+    assert!(listed(&mut bob, "id").is_empty());
     let mut published = data(&mut bob, "ops");
     published.sort();
     assert_eq!(published, expected);

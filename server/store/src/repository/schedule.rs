@@ -32,7 +32,7 @@ pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
     Ok(queue::load(sql, &[row.get(0)?])?.pop())
 }
 
-/// Returns at most `limit` schedules after a [`Summary::cursor`].
+/// Returns at most `limit` schedules after a [`Summary::cursor`], except those that a server is publishing.
 pub fn summaries(
     sql: &mut dyn Sql,
     queue: QueueId,
@@ -40,7 +40,7 @@ pub fn summaries(
     limit: usize,
 ) -> Result<Vec<Summary>, Error> {
     let select = "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
-        ORDER BY due_ms, id LIMIT $4";
+        AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";
     let decode = |row: &Row| {
         Ok(Summary { cursor: (row.get(0)?, row.get(1)?), channel: row.get(2)?, bytes: row.get(3)? })
     };
