@@ -40,12 +40,10 @@ pub struct Client {
     pub messages_in: AtomicU64,
     /// Bytes held by its requests that wait for a reply.
     pub pending_bytes: AtomicU64,
-    /// How many of its commands wait for other servers.
-    pub pending_commands: AtomicU32,
+    /// The number of its [`PendingCommand`](crate::PendingCommand) guards.
+    pub(crate) pending: AtomicU32,
     /// Whether a command that sends much waits until the client has read what is queued.
     pub awaits_room: AtomicBool,
-    /// Set by each refusal. A protocol that answers pending commands itself looks here whether one has failed.
-    pub was_refused: AtomicBool,
     /// Wakes the connection's task when the hub closes the connection, or when a reply arrives that the task waits
     /// for.
     pub task: AtomicWaker,
@@ -262,9 +260,8 @@ impl Client {
             outbox: Outbox::new(max_queue),
             messages_in: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
-            pending_commands: AtomicU32::new(0),
+            pending: AtomicU32::new(0),
             awaits_room: AtomicBool::new(false),
-            was_refused: AtomicBool::new(false),
             task: AtomicWaker::new(),
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),
@@ -359,9 +356,15 @@ impl Client {
         (self.format().push)(what, out);
     }
 
+    /// Returns how many of its commands wait for the database, other servers or a task.
+    #[inline]
+    pub fn pending_commands(&self) -> u32 {
+        self.pending.load(Ordering::Acquire)
+    }
+
     /// Whether it waits for a reply.
     pub fn is_waiting(&self) -> bool {
-        self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending_commands.load(Ordering::Acquire) > 0
+        self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending_commands() > 0
     }
 
     /// Whether nothing waits to be sent to it. If something does, its task is woken when all is sent.

@@ -28,6 +28,7 @@ mod message;
 pub mod once;
 pub mod order;
 pub mod outbox;
+mod pending;
 mod principal;
 pub mod quota;
 mod remote;
@@ -48,6 +49,7 @@ pub use history::{History, Keep, Past, Record, Since};
 pub use kept::Creator;
 pub use log_limit::LogLimit;
 pub use message::{Accepted, Committed, Item, Published, Publisher, Reach, Run, Wanted};
+pub use pending::{CommitReceipt, PendingCommand};
 pub use principal::{AccountId, Credential, Principal};
 pub use remote::{Remote, Share};
 pub use size::{check_size, escaped_len};
@@ -274,7 +276,13 @@ impl Hub {
             batch.messages_in += items.len() as u64;
             if let Some(hook) = self.publish_hook.get() {
                 let (channel, first_id) = (&*channel.name, published.first_id);
-                let run = Accepted { channel, first_id, items, publisher: publisher.client };
+                let run = Accepted {
+                    channel,
+                    first_id,
+                    items,
+                    publisher: publisher.client,
+                    receipt: publisher.receipt,
+                };
                 published.receivers += hook.accepted(&run, batch);
             }
         }
@@ -367,7 +375,6 @@ impl Hub {
         batch: &mut Batch,
     ) -> bool {
         self.counters.refusals.add(1);
-        client.was_refused.store(true, Ordering::Release);
         self.tell(client, &Out::Error(id, refusal), 0, batch)
     }
 

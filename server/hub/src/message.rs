@@ -4,6 +4,7 @@
 use crate::buffers::Received;
 use crate::client::Client;
 use crate::once::Keys;
+use crate::pending::{CommitReceipt, PendingCommand};
 use crate::time::Stamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
@@ -34,6 +35,8 @@ pub struct Publisher<'a> {
     pub name: &'a str,
     /// Its connection, if it has one.
     pub client: Option<&'a Arc<Client>>,
+    /// Receives the failure of any commit that the connection's acknowledgement depends on.
+    pub receipt: Option<&'a CommitReceipt>,
     /// Whether that connection receives its own messages.
     pub echo: bool,
     /// The receive buffer that contains the payloads, if large ones may be kept without a copy.
@@ -60,7 +63,21 @@ pub struct Committed {
 impl<'a> Publisher<'a> {
     /// A publisher without a connection: the hub, or an HTTP request.
     pub fn named(name: &'a str, reach: Reach) -> Publisher<'a> {
-        Publisher { name, client: None, echo: true, received: None, once: &[], reach, committed: None }
+        Publisher {
+            name,
+            client: None,
+            receipt: None,
+            echo: true,
+            received: None,
+            once: &[],
+            reach,
+            committed: None,
+        }
+    }
+
+    /// Makes its connection, if it has one, wait for a commit until the result is dropped.
+    pub fn pending(&self) -> Option<PendingCommand> {
+        self.client.map(|client| PendingCommand::with_receipt(client, self.receipt))
     }
 }
 
@@ -105,6 +122,8 @@ pub struct Accepted<'a> {
     pub items: &'a [Item<'a>],
     /// The publisher's connection, if it is to this server.
     pub publisher: Option<&'a Arc<Client>>,
+    /// Its receipt, if it waits until the hook has stored the messages.
+    pub receipt: Option<&'a CommitReceipt>,
 }
 
 impl Published {

@@ -671,7 +671,11 @@ fn deliver_part(
     let delivered = hub.channels.deliver(&arrived, wanted, batch);
     if let Some(hook) = hub.publish_hook.get().filter(|_| !run.groups.is_empty()) {
         let Run { channel, first_id, items, .. } = arrived;
-        hook.assigned(&Accepted { channel, first_id, items, publisher: None }, &run.groups, batch);
+        hook.assigned(
+            &Accepted { channel, first_id, items, publisher: None, receipt: None },
+            &run.groups,
+            batch,
+        );
     }
     match delivered {
         Ok(receivers) => {

@@ -2,7 +2,6 @@
 //! servers.
 
 use super::passwords::Passwords;
-use super::slow::PendingCommand;
 use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
@@ -14,7 +13,7 @@ use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Se
 use crate::store::Store;
 use event_listener::Event;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
-use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
+use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, PendingCommand, Principal};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::duration;

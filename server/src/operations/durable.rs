@@ -9,7 +9,8 @@ use crate::store::{as_stored, save_channel, Job};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::{
-    memory, Batch, Channel, Client, Committed, Hub, Item, Past, Published, Publisher, Reach, Stamp,
+    memory, Batch, Channel, Client, Committed, Hub, Item, Past, PendingCommand, Published, Publisher, Reach,
+    Stamp,
 };
 use hubbub_shared::encoding::{Out, PublishedRef};
 use hubbub_shared::message_id::MessageId;
@@ -37,6 +38,7 @@ pub struct Durable {
     channel: Arc<Channel>,
     from: ClientName,
     client: Option<Arc<Client>>,
+    pending: Option<PendingCommand>,
     echo: bool,
     origin: String,
     messages: Past,
@@ -83,6 +85,7 @@ impl Durable {
             channel: channel.clone(),
             from: from.clone(),
             client: publisher.client.cloned(),
+            pending: publisher.pending(),
             echo: publisher.echo,
             origin: channels.order.origin().map_or_else(|| hub.origin.clone(), |all| all.to_string()),
             messages: Past::pack(publisher.name, items, first_id, at.unix_ms()),
@@ -114,7 +117,7 @@ impl Durable {
 
     /// The same without its publisher, who is told that nobody knows what became of it.
     pub fn unanswered(&self) -> Durable {
-        Durable { client: None, echo: true, acks: Vec::new(), receipt: None, ..self.clone() }
+        Durable { client: None, pending: None, echo: true, acks: Vec::new(), receipt: None, ..self.clone() }
     }
 
     /// Records that its transaction has failed.
@@ -131,9 +134,6 @@ impl Durable {
         if !store.has_room(self.bytes()) {
             return Err(memory::refusal());
         }
-        if let Some(client) = &self.client {
-            client.pending_commands.fetch_add(1, Ordering::AcqRel);
-        }
         store.write(Box::new(self));
         Ok(())
     }
@@ -148,6 +148,7 @@ impl Durable {
             let publisher = Publisher {
                 name: self.from.as_str(),
                 client: self.client.as_ref(),
+                receipt: self.pending.as_ref().and_then(PendingCommand::receipt),
                 echo: self.echo,
                 received: None,
                 once: &keys,
@@ -223,7 +224,8 @@ impl Durable {
     }
 
     fn refuse(&self, refusal: &Refusal, hub: &Hub, batch: &mut Batch) {
-        let Some(client) = &self.client else { return };
+        let (Some(client), Some(pending)) = (&self.client, &self.pending) else { return };
+        pending.fail(refusal);
         if self.silent(hub).is_some() {
             self.channel.forget_no_echo(self.first_id);
         }
@@ -324,8 +326,9 @@ impl Job for Durable {
                 let _ = receipt.try_send(Err(refusal));
             }
         }
-        if let Some(client) = &self.client {
-            answered(client, hub);
+        if self.client.is_some() {
+            // A draining server waits for this counter to change.
+            hub.counters.replies.add(1);
         }
     }
 }
@@ -362,7 +365,7 @@ impl Job for Doubt {
 /// A channel that was created or described, and the reply that waits until the disk knows.
 struct Kept {
     channel: Arc<Channel>,
-    client: Arc<Client>,
+    pending: PendingCommand,
     id: Option<Box<str>>,
     reply: Reply,
 }
@@ -384,11 +387,11 @@ impl Job for Kept {
         match result {
             // Other channels go on in memory.
             Err(refusal) if self.channel.is_durable() => {
-                hub.refuse(&self.client, self.id.as_deref(), &refusal, batch);
+                hub.refuse(self.pending.client(), self.id.as_deref(), &refusal, batch);
             }
-            _ => drop(hub.tell(&self.client, &Out::Ok(self.id.as_deref(), &self.reply), 0, batch)),
+            _ => drop(hub.tell(self.pending.client(), &Out::Ok(self.id.as_deref(), &self.reply), 0, batch)),
         }
-        answered(&self.client, hub);
+        hub.counters.replies.add(1);
     }
 }
 
@@ -399,13 +402,6 @@ pub fn is_shared(name: &str, hub: &Hub) -> bool {
         && hub.channels.find(name).map_or_else(has_rule, |channel| channel.is_durable())
 }
 
-/// One of a client's commands waits no more.
-pub fn answered(client: &Client, hub: &Hub) {
-    client.pending_commands.fetch_sub(1, Ordering::AcqRel);
-    hub.counters.replies.add(1);
-    client.task.wake();
-}
-
 /// Replies when the disk knows what was said of a channel.
 pub fn when_kept(asker: Asker<'_>, name: &str, reply: Reply) -> Outcome {
     let Asker { server, caller, id, .. } = asker;
@@ -413,8 +409,7 @@ pub fn when_kept(asker: Asker<'_>, name: &str, reply: Reply) -> Outcome {
     let (Some(store), Some(channel), Some(client)) = (&server.store, channel, &caller.client) else {
         return Outcome::Reply(reply);
     };
-    client.pending_commands.fetch_add(1, Ordering::AcqRel);
-    let (client, id) = (client.clone(), id.map(Into::into));
-    store.write(Box::new(Kept { channel, client, id, reply }));
+    let (pending, id) = (PendingCommand::new(client), id.map(Into::into));
+    store.write(Box::new(Kept { channel, pending, id, reply }));
     Outcome::Later
 }

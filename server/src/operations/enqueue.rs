@@ -5,13 +5,12 @@
 
 use super::context::{Result, Server};
 use super::durable::Ack;
-use super::slow::PendingCommand;
 use crate::engine::GroupJob;
 use crate::store::{as_stored, Job};
 use futures::channel::oneshot;
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
-use hubbub_hub::{memory, Batch, Client, Hub, Item, Past, Publisher};
+use hubbub_hub::{memory, Batch, Hub, Item, Past, PendingCommand, Publisher};
 use hubbub_shared::encoding::{Out, PublishedRef};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -45,7 +44,7 @@ pub(super) struct Enqueue {
     taken: Taken,
     /// They are committed with the jobs. A repeated publish thus enqueues exactly if its first attempt has not.
     keys: Vec<Keys<'static>>,
-    publisher: Option<(Arc<Client>, PendingCommand)>,
+    publisher: Option<PendingCommand>,
     acks: Vec<Ack>,
     at_ms: i64,
     /// An estimate of the bytes to write, which bounds transactions and the writer's queue.
@@ -75,7 +74,7 @@ impl Enqueue {
             messages,
             taken,
             keys: publisher.once.iter().map(Keys::to_owned).collect(),
-            publisher: publisher.client.map(|client| (client.clone(), PendingCommand::new(client))),
+            publisher: publisher.pending(),
             acks,
             at_ms,
             completes: None,
@@ -139,8 +138,10 @@ impl Enqueue {
         Ok(is_repeated)
     }
 
-    fn reply(&self, client: &Arc<Client>, result: &Result<()>, hub: &Hub, batch: &mut Batch) {
+    fn reply(&self, pending: &PendingCommand, result: &Result<()>, hub: &Hub, batch: &mut Batch) {
+        let client = pending.client();
         if let Err(refusal) = result {
+            pending.fail(refusal);
             let mut acks = self.acks.iter().peekable();
             for n in 0..self.messages.len() {
                 let id = acks.next_if(|ack| ack.n == n).and_then(|ack| ack.id.as_deref());
@@ -196,8 +197,8 @@ impl Job for Enqueue {
         if result.is_ok() {
             hub.groups.notify_filled(&self.groups);
         }
-        if let Some((client, _)) = &self.publisher {
-            self.reply(client, &result, hub, batch);
+        if let Some(pending) = &self.publisher {
+            self.reply(pending, &result, hub, batch);
             // A draining server waits for this counter to change.
             hub.counters.replies.add(1);
         }

@@ -6,7 +6,7 @@ use super::logins::Check;
 use super::publish::{Grant, Messages};
 use crate::translate::{Draft, Naming};
 use hubbub_hub::buffers::Received;
-use hubbub_hub::{Batch, Client, Item, Published};
+use hubbub_hub::{Batch, Client, CommitReceipt, Item, Published};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::reply::{Done, Reply};
@@ -56,11 +56,12 @@ impl<'b> Run<'b> {
         self.grant.as_ref().map_or("", Grant::name)
     }
 
-    /// Publishes the messages. There is no result yet if the channel is durable.
+    /// Publishes the messages. There is no result yet if the channel is durable: a later failure goes to `receipt`.
     #[inline]
     pub fn publish(
         &mut self,
         echo: bool,
+        receipt: Option<&CommitReceipt>,
         caller: &Caller,
         server: &Server,
         batch: &mut Batch,
@@ -73,7 +74,7 @@ impl<'b> Run<'b> {
         };
         let is_inside = |draft: &Draft<'_>| matches!(draft.payload, Cow::Borrowed(_));
         let received = self.received.filter(|_| self.drafts.iter().all(is_inside));
-        server.publish(caller, grant, Messages { items, echo, received }, Vec::new, batch)
+        server.publish(caller, grant, Messages { items, echo, received, receipt }, Vec::new, batch)
     }
 }
 

@@ -3,12 +3,11 @@
 use super::channels::not_a_seq;
 use super::context::{ask, done, later, Call, Outcome, Result};
 use super::membership::{Join, Opening};
-use super::slow::PendingCommand;
 use crate::access::View;
 use crate::cluster::hints::Hint;
 use crate::cluster::questions::Question;
 use hubbub_hub::groups::{unknown_delivery, GroupId, Key, OnCommit};
-use hubbub_hub::{is_servers_own, Principal, Since, Terms};
+use hubbub_hub::{is_servers_own, PendingCommand, Principal, Since, Terms};
 use hubbub_shared::access::Kind;
 use hubbub_shared::command::Command;
 use hubbub_shared::duration;

@@ -44,7 +44,7 @@ pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
 pub use schedules::{cancel_notification, schedule_notification};
 pub use server::DEFAULT_DRAIN;
-pub use slow::{ClientTask, PendingCommand, Slow};
+pub use slow::{ClientTask, Slow};
 
 pub use crate::services::NewRequest;
 

@@ -2,7 +2,7 @@
 //! for it. Protocols keep one of these for each connection.
 
 use super::context::{Asker, Caller, Outcome, Rest, Server};
-use hubbub_hub::{Batch, Client};
+use hubbub_hub::{Batch, Client, PendingCommand};
 use hubbub_shared::encoding::Out;
 use hubbub_shared::refusal::Refusal;
 use std::sync::atomic::Ordering;
@@ -20,6 +20,8 @@ struct Unfinished {
     rest: Rest,
     /// It goes on when fewer commands than this are pending: one of them was its own question.
     goes_on_below: u32,
+    /// A draining server waits for it.
+    _pending: PendingCommand,
 }
 
 impl Server {
@@ -39,7 +41,7 @@ impl Ongoing {
     /// Whether it waits for answers, or for room in the outbox.
     pub fn is_blocked(&self, client: &Client) -> bool {
         self.0.as_ref().is_some_and(|unfinished| {
-            let pending = client.pending_commands.load(Ordering::Acquire);
+            let pending = client.pending_commands();
             // `has_read_all` arms the wake-up again, which any earlier drain has consumed.
             pending >= unfinished.goes_on_below || !client.has_read_all() && client.outbox.is_filling()
         })
@@ -60,16 +62,15 @@ impl Ongoing {
             }
             Outcome::Later => {}
             Outcome::Unfinished(rest) => {
-                // A draining server waits for it.
-                client.pending_commands.fetch_add(1, Ordering::AcqRel);
-                self.wait(client, Unfinished { id: id.map(Box::from), rest, goes_on_below: 0 }.into(), batch);
+                let (id, _pending) = (id.map(Box::from), PendingCommand::new(client));
+                self.wait(client, Unfinished { id, rest, goes_on_below: 0, _pending }.into(), batch);
             }
         }
     }
 
     /// It has either made the batch long, or waits for answers or for room in the outbox.
     fn wait(&mut self, client: &Client, mut unfinished: Box<Unfinished>, batch: &Batch) {
-        let pending = client.pending_commands.load(Ordering::Acquire);
+        let pending = client.pending_commands();
         unfinished.goes_on_below = if batch.is_long() { u32::MAX } else { pending.max(2) };
         client.awaits_room.store(true, Ordering::Release);
         self.0 = Some(unfinished);
@@ -88,6 +89,5 @@ impl Ongoing {
             Ok(outcome) => self.settle(&client, id.as_deref(), outcome, server, batch),
             Err(refusal) => server.refuse(&client, id.as_deref(), &refusal, batch),
         }
-        client.pending_commands.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, FutureExt};
 use hubbub_hub::buffers::Received;
 use hubbub_hub::check_size;
 use hubbub_hub::once::{Keys, Part, Taken};
-use hubbub_hub::{Batch, Channel, Hub, Item, Now, Published, Publisher, Reach};
+use hubbub_hub::{Batch, Channel, CommitReceipt, Hub, Item, Now, Published, Publisher, Reach};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::encoding::scan::Scanner;
@@ -57,12 +57,14 @@ pub struct Messages<'a> {
     pub echo: bool,
     /// The buffer that contains the payloads, if large ones may be kept without a copy.
     pub received: Option<&'a Received>,
+    /// Receives the failure of any commit that they depend on.
+    pub receipt: Option<&'a CommitReceipt>,
 }
 
 impl<'a> Messages<'a> {
     /// Messages that their publisher receives too.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
-        Messages { items, echo: true, received: None }
+        Messages { items, echo: true, received: None, receipt: None }
     }
 }
 
@@ -156,6 +158,7 @@ impl Server {
                 // The first attempt was delivered, but may have failed to enqueue its jobs.
                 let publisher = Publisher {
                     client: caller.client.as_ref(),
+                    receipt: messages.receipt,
                     once: &keys,
                     ..Publisher::named(caller.name.as_str(), Reach::Cluster)
                 };
@@ -306,7 +309,7 @@ impl Server {
         }
         // Authorizing has a cost too, which only the clock shows.
         batch.ran_command();
-        let Messages { items, echo, received } = messages;
+        let Messages { items, echo, received, receipt } = messages;
         items.iter().try_for_each(|item| check_size(item.payload.raw(), item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {
             item.payload.raw().len()
@@ -319,6 +322,7 @@ impl Server {
         let publisher = Publisher {
             name: caller.name.as_str(),
             client,
+            receipt,
             echo,
             received,
             once,

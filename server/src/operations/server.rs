@@ -5,7 +5,6 @@ use hubbub_hub::{memory, Client};
 use hubbub_shared::command::{phrases, Spoken, Verb, VERBS};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{HelpReply, HelpRow, PongReply, Reply, ServersReply, StatsReply};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,8 +43,7 @@ pub(super) fn ping(call: Call<'_>) -> Result<Outcome> {
     // When it waits, it is pending itself.
     let mut own = 0;
     in_parts(call, move |asker| {
-        let pending = |client: &Arc<Client>| client.pending_commands.load(Ordering::Acquire);
-        if asker.caller.client.as_ref().map_or(0, pending) > own {
+        if asker.caller.client.as_ref().is_some_and(|client| client.pending_commands() > own) {
             own = 1;
             return None;
         }

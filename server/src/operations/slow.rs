@@ -5,7 +5,7 @@ use crate::services::fair_queue::Turn;
 use crate::services::pool::{Pool, Ticket};
 use crate::supervisor;
 use futures::future::{abortable, AbortHandle};
-use hubbub_hub::Client;
+use hubbub_hub::{Client, PendingCommand};
 use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
 use std::future::Future;
@@ -36,7 +36,7 @@ impl<T: Send + 'static> Slow<T> {
             match supervisor::isolate(work) {
                 Some(value) => *done.lock() = Some(value),
                 // No result will come, so end the connection that waits for it.
-                None => pending.0.outbox.fail(),
+                None => pending.client().outbox.fail(),
             }
             drop(pending);
             Ok(String::new())
@@ -79,23 +79,5 @@ impl<T: Send + 'static> ClientTask<T> {
 impl<T> Drop for ClientTask<T> {
     fn drop(&mut self) {
         self.abort.abort();
-    }
-}
-
-/// Blocks a client's unfinished command until it is dropped.
-pub struct PendingCommand(Arc<Client>);
-
-impl PendingCommand {
-    /// Counts one more pending command of the client.
-    pub fn new(client: &Arc<Client>) -> PendingCommand {
-        client.pending_commands.fetch_add(1, Ordering::AcqRel);
-        PendingCommand(client.clone())
-    }
-}
-
-impl Drop for PendingCommand {
-    fn drop(&mut self) {
-        self.0.pending_commands.fetch_sub(1, Ordering::AcqRel);
-        self.0.task.wake();
     }
 }

@@ -22,7 +22,6 @@ use hubbub_shared::{Encoding, Op};
 use once::Keyed;
 use std::borrow::Cow;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -402,7 +401,7 @@ impl Session {
             }
         };
         let caller = &self.caller;
-        let messages = Messages { items, echo: self.echo, received: *received };
+        let messages = Messages { items, echo: self.echo, received: *received, receipt: None };
         if once.is_empty() {
             let all = 0..items.len();
             let published = server.publish(caller, &grant, messages, || acks(&all), batch);
@@ -571,7 +570,7 @@ impl Protocol for Session {
         if !self.ongoing.is_none() {
             return self.ongoing.is_blocked(&self.client);
         }
-        let pending = self.client.pending_commands.load(Ordering::Acquire);
+        let pending = self.client.pending_commands();
         pending > 0
             && (self.encoding() == Encoding::Text || pending >= MAX_OPEN_QUESTIONS || self.is_asking())
     }

@@ -247,9 +247,6 @@ pub(super) fn reply(
                 (ReplyTo::Server(server, id), Err(refusal)) => push_reply(server, *id, Err(&refusal), batch),
                 _ => {}
             }
-            if let ReplyTo::Client(client, _) = &reply_to {
-                client.pending_commands.fetch_sub(1, Ordering::AcqRel);
-            }
         }
     }
     if let ReplyTo::Client(client, _) = &reply_to {

@@ -5,7 +5,7 @@
 use super::pool::Ticket;
 use super::RemoteServer;
 use hubbub_hub::quota::Lease;
-use hubbub_hub::{Batch, Client, Hub};
+use hubbub_hub::{Batch, Client, Hub, PendingCommand};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::MAX_REQUESTS_LEFT;
 use hubbub_shared::names::ClientName;
@@ -106,6 +106,8 @@ pub struct Question {
     pub answers: Vec<Result<String, Refusal>>,
     /// Builds the reply.
     pub finish: Finish,
+    /// Makes the client that asks wait.
+    pub _pending: Option<PendingCommand>,
 }
 
 /// Uses the answers to a question.

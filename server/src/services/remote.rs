@@ -5,7 +5,7 @@ use super::dispatch::reply;
 use super::pending::{Finish, Pending, Question, ReplyTo, Request, What};
 use super::service::Service;
 use super::{Services, ARCHIVE};
-use hubbub_hub::{Batch, Hub, Keep, Remote, Since};
+use hubbub_hub::{Batch, Hub, Keep, PendingCommand, Remote, Since};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
@@ -14,7 +14,6 @@ use hubbub_shared::refusal::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -250,12 +249,11 @@ impl Services {
     /// Asks other servers and the disk. The answers are used when all are there, or at the deadline.
     pub fn ask(&self, hub: &Hub, new: NewQuestion<'_>, batch: &mut Batch) {
         let NewQuestion { question, to, within, reply_to, finish } = new;
-        let (from, tenant) = match &reply_to {
+        let (from, tenant, _pending) = match &reply_to {
             ReplyTo::Client(client, _) => {
-                client.pending_commands.fetch_add(1, Ordering::AcqRel);
-                (client.name().to_string(), client.tenant().id)
+                (client.name().to_string(), client.tenant().id, Some(PendingCommand::new(client)))
             }
-            ReplyTo::Server(server, _) => (server.name().to_string(), server.key()),
+            ReplyTo::Server(server, _) => (server.name().to_string(), server.key(), None),
         };
         let question_to = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
         let archive = self.archive.get().zip(to.look_up);
@@ -269,6 +267,7 @@ impl Services {
                 missing: to.missing,
                 answers: Vec::new(),
                 finish,
+                _pending,
             }),
         });
         let id = {

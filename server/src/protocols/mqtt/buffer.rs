@@ -2,7 +2,6 @@
 //!
 //! Its lock is innermost.
 
-use super::hold::Hold;
 use super::index::Target;
 use super::message::Terms;
 use super::queue::{Entry, EntryId};
@@ -10,6 +9,7 @@ use super::record::Key;
 use crate::translate::Draft;
 use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
+use hubbub_hub::PendingCommand;
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ pub enum Write {
     /// Stores the state of a connection's queue.
     Progress(Fence, Progress),
     /// Changes a session. If there is a hold, its connection is closed when that fails.
-    Change(Key, Fence, Vec<Change>, Option<Hold>),
+    Change(Key, Fence, Vec<Change>, Option<PendingCommand>),
 }
 
 /// Consecutive messages of one channel.
@@ -43,7 +43,7 @@ pub struct Run {
     /// The subscriptions that get them.
     pub targets: Vec<Target>,
     /// The publisher, if it waits for the commit.
-    pub hold: Option<Arc<Hold>>,
+    pub hold: Option<Arc<PendingCommand>>,
 }
 
 /// The changes to a connection's queue since the last write.
@@ -56,7 +56,7 @@ pub struct Progress {
     /// Stored entries that are delivered.
     pub remove: Vec<EntryId>,
     /// The publishers that wait for `add`.
-    pub holds: Vec<Arc<Hold>>,
+    pub holds: Vec<Arc<PendingCommand>>,
 }
 
 impl Progress {

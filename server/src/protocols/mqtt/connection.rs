@@ -5,7 +5,6 @@ mod publish;
 
 use super::buffer::Write;
 use super::filter::{Filter, KEEPS_RETAIN, NO_LOCAL};
-use super::hold::Hold;
 use super::index::filter_bytes;
 use super::packet::reason::*;
 use super::packet::*;
@@ -16,12 +15,11 @@ use super::sessions::Mqtt;
 use super::write::Wire;
 use crate::net::connection::{Input, Protocol, LONG_UNIT};
 use crate::operations::{Caller, Run, Server};
-use hubbub_hub::{Batch, Client, Farewell, MAX_WORK};
+use hubbub_hub::{Batch, Client, CommitReceipt, Farewell, PendingCommand, MAX_WORK};
 use hubbub_shared::limits::{MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::Change;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -59,10 +57,10 @@ pub struct Connection {
 }
 
 enum Answer {
-    /// To a message that the hub has not answered yet: which packet, its id, and the reason code of a success.
-    Open(u8, u16, u8),
-    /// The same with a reason code.
+    /// The packet type, its id, and its reason code.
     Ack(u8, u16, u8),
+    /// The same for a message that was accepted. The code applies unless the receipt has a failure.
+    Accepted(u8, u16, u8, CommitReceipt),
     /// To `SUBSCRIBE` or `UNSUBSCRIBE`, with a reason code for each filter.
     Filters(u8, u16, Box<[u8]>),
     Pong,
@@ -91,6 +89,8 @@ pub fn close(
 struct Messages<'b> {
     run: Run<'b>,
     acks: Vec<(u8, u16)>,
+    /// The outcome of the run. `None` if no message wants an answer.
+    receipt: Option<CommitReceipt>,
 }
 
 impl Connection {
@@ -134,7 +134,7 @@ impl Connection {
         batch: &mut Batch,
     ) -> Result<bool, Failure> {
         while !batch.is_long() && !self.has_left {
-            if self.client.pending_commands.load(Ordering::Acquire) >= MAX_OPEN_QUESTIONS {
+            if self.client.pending_commands() >= MAX_OPEN_QUESTIONS {
                 return Ok(true);
             }
             let Some((packet, length)) = read::read(unread, self.wire.is_v5, server.hub.limits.max_frame)?
@@ -269,7 +269,7 @@ impl Connection {
     /// Submits the changes of the session. The answers wait until they are committed.
     fn save(&mut self, batch: &Batch) {
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
-            let (changes, hold) = (std::mem::take(&mut self.changes), Hold::new(&self.client));
+            let (changes, hold) = (std::mem::take(&mut self.changes), PendingCommand::new(&self.client));
             self.session
                 .buffer
                 .push(Write::Change(self.session.key, fence, changes, Some(hold)), batch.now.instant);
@@ -282,19 +282,23 @@ impl Connection {
         if self.reads_left.is_some() {
             return Ok(());
         }
-        let (wire, has_failed) = (self.wire, self.client.was_refused.swap(false, Ordering::AcqRel));
-        let (mut packets, mut is_cut) = (Vec::new(), false);
+        let (wire, mut packets, mut is_cut) = (self.wire, Vec::new(), false);
         for answer in std::mem::take(&mut self.answers) {
-            if let (Answer::Open(kind, packet, _), true) = (&answer, has_failed) {
-                (*kind == PUBREC).then(|| self.release(*packet));
-                is_cut = !wire.is_v5;
-            }
             match answer {
-                _ if is_cut => {}
-                Answer::Open(kind, packet, code) => {
-                    wire.push_ack(kind, packet, if has_failed { UNSPECIFIED } else { code }, &mut packets)
+                Answer::Accepted(kind, packet, _, receipt) if receipt.failure().is_some() => {
+                    if kind == PUBREC {
+                        self.release(packet);
+                    }
+                    // Older versions cannot say no. Their clients send again after a reconnect.
+                    is_cut = !wire.is_v5;
+                    if wire.is_v5 {
+                        wire.push_ack(kind, packet, UNSPECIFIED, &mut packets);
+                    }
                 }
-                Answer::Ack(kind, packet, code) => wire.push_ack(kind, packet, code, &mut packets),
+                _ if is_cut => {}
+                Answer::Ack(kind, packet, code) | Answer::Accepted(kind, packet, code, _) => {
+                    wire.push_ack(kind, packet, code, &mut packets)
+                }
                 Answer::Filters(kind, packet, codes) => {
                     wire.push_packet(kind, &packet.to_be_bytes(), &[], &codes, &mut packets)
                 }
@@ -345,7 +349,7 @@ impl Connection {
         batch: &mut Batch,
     ) -> Result<(), Failure> {
         let server = self.mqtt.server.clone();
-        let mut messages = Messages { run: Run::new(input.received()), acks: Vec::new() };
+        let mut messages = Messages { run: Run::new(input.received()), acks: Vec::new(), receipt: None };
         self.answer(batch)?;
         while self.reads_left != Some(0) {
             let read = self.read(unread, &mut messages, &server, batch);

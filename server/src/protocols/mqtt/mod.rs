@@ -8,7 +8,6 @@ mod buffer;
 mod connect;
 mod connection;
 mod filter;
-mod hold;
 mod index;
 mod message;
 mod packet;

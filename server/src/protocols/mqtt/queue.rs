@@ -1,10 +1,9 @@
 //! The messages with QoS 1 and 2 of one connection: those that are not acknowledged yet, and those that wait for that. Pure.
 
-use super::hold::Hold;
 use super::message::Delivery;
 use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
 use crate::translate::Draft;
-use hubbub_hub::Item;
+use hubbub_hub::{Item, PendingCommand};
 use hubbub_shared::message_id::MessageId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -39,7 +38,7 @@ pub struct Entry {
     pub store_at: Option<Instant>,
     /// The publisher, who waits until it is acknowledged or stored.
     #[serde(skip)]
-    pub hold: Option<Arc<Hold>>,
+    pub hold: Option<Arc<PendingCommand>>,
 }
 
 impl Entry {

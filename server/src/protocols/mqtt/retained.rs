@@ -4,19 +4,18 @@
 //! changed. Without a store, the cache is all there is.
 
 use super::barrier::Barrier;
-use super::hold::Hold;
 use super::message::Terms;
 use super::quota::{self, Usage};
 use crate::engine::{Hint, POLL_INTERVAL};
 use crate::net::writer::Writer;
-use crate::operations::{PendingCommand, Server};
+use crate::operations::Server;
 use crate::rt;
 use crate::translate::Draft;
 use event_listener::Event;
 use futures::channel::oneshot;
 use futures::future::{select, Either};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Client, Now};
+use hubbub_hub::{Client, Now, PendingCommand};
 use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::retained::{self, Retained, Update};
@@ -94,7 +93,7 @@ struct State {
     save_at: Option<Instant>,
     is_saving: bool,
     /// The publishers that wait for the next commit.
-    holds: Vec<Hold>,
+    holds: Vec<PendingCommand>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
     waiters: Vec<oneshot::Sender<()>>,
     cannot_write: bool,
@@ -192,8 +191,8 @@ impl RetainedStore {
 
     /// Retains a message that passed [`RetainedStore::check`]. An empty one deletes the retained message.
     ///
-    /// The acknowledgements of `publisher` wait until the update is on disk. Without one, it is written behind.
-    pub fn set(&self, owner: Tenant, channel: &str, draft: Draft<'_>, publisher: Option<&Arc<Client>>) {
+    /// `publisher` is held until the update is on disk. Without one, it is written behind.
+    pub fn set(&self, owner: Tenant, channel: &str, draft: Draft<'_>, publisher: Option<PendingCommand>) {
         let message = (!draft.payload.is_empty()).then(|| Message::new(draft.into_owned(), owner));
         let (channel, now, mut state) = (Arc::from(channel), Instant::now(), self.state.lock());
         let is_blind = message.is_none() && !state.messages.contains_key(&channel);
@@ -203,11 +202,13 @@ impl RetainedStore {
         }
 
         if is_blind && state.unsaved.len() >= MAX_BLIND_DELETIONS {
-            return publisher.map_or((), |client| Hold::new(client).fail());
+            let refusal = Refusal::new(Code::Storage, "the database does not keep up with retained messages");
+            return publisher.map_or((), |publisher| publisher.fail(&refusal));
         }
         state.unsaved.insert(channel, now);
-        state.holds.extend(publisher.map(Hold::new));
-        if state.save_within(if publisher.is_some() { Duration::ZERO } else { WRITE_BEHIND }, now) {
+        let delay = if publisher.is_some() { Duration::ZERO } else { WRITE_BEHIND };
+        state.holds.extend(publisher);
+        if state.save_within(delay, now) {
             self.wake.notify(1);
         }
     }
@@ -347,12 +348,12 @@ impl Task {
                 self.has_expired &= !has_expired;
                 cache.server.cluster.peers.hints.announce(Hint::Retained);
             }
-            Err(_) => {
+            Err(refusal) => {
                 for (channel, _, at) in updates.iter() {
                     state.unsaved.entry(channel.clone()).or_insert(*at);
                 }
                 state.save_within(POLL_INTERVAL, Instant::now());
-                holds.iter().for_each(Hold::fail);
+                holds.iter().for_each(|hold| hold.fail(&refusal));
             }
         }
     }

@@ -200,7 +200,7 @@ impl Connection {
         if std::mem::take(&mut self.has_subscribed) {
             server.await_servers(&self.caller, batch);
         }
-        self.waits = self.client.pending_commands.load(Ordering::Acquire) > 0;
+        self.waits = self.client.pending_commands() > 0;
         if !self.waits {
             self.say(b"PONG\r\n", batch);
             if std::mem::take(&mut self.options.wants_info) {
@@ -310,7 +310,7 @@ impl Protocol for Connection {
                         (batch.now.instant, 0, length >= LONG_UNIT);
                     result = self.run(op, &mut run, &server, batch);
                     used += if self.waits { 0 } else { length };
-                    self.waits |= self.client.pending_commands.load(Ordering::Acquire) >= MAX_OPEN_QUESTIONS;
+                    self.waits |= self.client.pending_commands() >= MAX_OPEN_QUESTIONS;
                 }
                 Err(error) => result = Err(Refusal::new(Code::BadCommand, error)),
             }
@@ -328,7 +328,7 @@ impl Protocol for Connection {
 
     fn is_blocked(&self) -> bool {
         match self.ongoing.is_none() {
-            true => self.waits && self.client.pending_commands.load(Ordering::Acquire) > 0,
+            true => self.waits && self.client.pending_commands() > 0,
             false => self.ongoing.is_blocked(&self.client),
         }
     }

@@ -156,7 +156,7 @@ impl Connection {
         if run.drafts.is_empty() {
             return;
         }
-        let is_unheard = match run.publish(self.options.echo, &self.caller, server, batch) {
+        let is_unheard = match run.publish(self.options.echo, None, &self.caller, server, batch) {
             Ok(published) => published.is_some_and(|published| published.receivers == 0),
             Err(refusal) => {
                 self.refuse(&violation("Publish", &run.name, Some(&refusal)), batch);

@@ -8,12 +8,11 @@ use super::{Answer, Connection, Messages, MAX_ALIASES};
 use crate::operations::Server;
 use crate::translate::TOPICS;
 use hubbub_hub::check_size;
-use hubbub_hub::{Batch, Published};
+use hubbub_hub::{Batch, PendingCommand, Published};
 use hubbub_shared::limits::MAX_CHANNEL_BYTES;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::{Change, PACKET_BYTES};
 use std::borrow::Cow;
-use std::sync::atomic::Ordering;
 
 /// The unreleased packet ids that a persistent session may have even while its quota is used up. A guess at a usual window.
 const UNCHARGED_PACKETS: usize = 64;
@@ -71,16 +70,20 @@ impl Connection {
             self.session.state.lock().received.insert(packet);
             self.change(|| Change::Receive(packet));
         }
-        let Messages { run, acks } = messages;
-        acks.extend((message.qos > 0).then_some((if message.qos == 1 { PUBACK } else { PUBREC }, packet)));
+        let Messages { run, acks, receipt } = messages;
+        if message.qos > 0 {
+            acks.push((if message.qos == 1 { PUBACK } else { PUBREC }, packet));
+            receipt.get_or_insert_default();
+        }
         let published = match draft {
             Ok(draft) if message.retain => {
                 batch.ran_command();
                 let (retained, owner) = (&self.mqtt.retained, self.client.tenant());
                 retained.check(owner, run.channel(), &draft).and_then(|()| {
                     run.drafts.push(draft.clone());
-                    let published = run.publish(true, &self.caller, server, batch)?;
-                    retained.set(owner, run.channel(), draft, (message.qos > 0).then_some(&self.client));
+                    let published = run.publish(true, receipt.as_ref(), &self.caller, server, batch)?;
+                    let hold = |receipt| PendingCommand::with_receipt(&self.client, Some(receipt));
+                    retained.set(owner, run.channel(), draft, receipt.as_ref().map(hold));
                     Ok(published)
                 })
             }
@@ -104,7 +107,7 @@ impl Connection {
         if messages.run.drafts.is_empty() {
             return Ok(());
         }
-        let published = messages.run.publish(true, &self.caller, server, batch);
+        let published = messages.run.publish(true, messages.receipt.as_ref(), &self.caller, server, batch);
         self.published(published, messages, batch)
     }
 
@@ -124,18 +127,13 @@ impl Connection {
                 .filter(|(kind, _)| *kind == PUBREC)
                 .for_each(|(_, packet)| self.release(*packet));
         }
-        // Another thread may have failed the commit already.
-        let is_committing = self.client.is_waiting() || self.client.was_refused.load(Ordering::Acquire);
+        let Some(receipt) = messages.receipt.take() else { return Ok(()) };
         for (kind, packet) in messages.acks.drain(..) {
             self.answers.push(match &published {
                 Ok(published) => {
                     let is_unheard = kind == PUBACK && published.is_some_and(|it| it.receivers == 0);
                     let code = if is_unheard { NO_SUBSCRIBERS } else { SUCCESS };
-                    if is_committing {
-                        Answer::Open(kind, packet, code)
-                    } else {
-                        Answer::Ack(kind, packet, code)
-                    }
+                    Answer::Accepted(kind, packet, code, receipt.clone())
                 }
                 // Older versions cannot say no. Their clients send again after a reconnect, if that can help.
                 Err(refusal)

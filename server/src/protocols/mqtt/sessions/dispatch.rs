@@ -2,7 +2,6 @@
 
 use super::super::buffer::{Progress, Run, Write};
 use super::super::filter::NO_LOCAL;
-use super::super::hold::Hold;
 use super::super::index::{Stored, Target};
 use super::super::message::{self, Terms};
 use super::super::queue::Entry;
@@ -11,7 +10,7 @@ use super::super::record::Key;
 use super::super::session::{is_live_only, STORED};
 use super::Mqtt;
 use crate::translate::Draft;
-use hubbub_hub::{memory, Accepted, Batch, Handler, PublishHook, Subscription, Take};
+use hubbub_hub::{memory, Accepted, Batch, Handler, PendingCommand, PublishHook, Subscription, Take};
 use hubbub_shared::access::Kind;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -120,9 +119,9 @@ impl Mqtt {
         let messages = run.items.iter().enumerate();
         let messages = messages.map(|(n, item)| (run.first_id.after(n), Terms::of(item.headers), item));
         let messages: Vec<_> = messages.filter(|(_, terms, _)| terms.qos > 0).collect();
-        // Other protocols promise nothing about sessions, so only MQTT publishers wait.
-        let publisher = run.publisher.filter(|client| !messages.is_empty() && client.format().name == "mqtt");
-        let hold = publisher.map(|client| Arc::new(Hold::new(client)));
+        // Other protocols promise nothing about sessions, so only MQTT publishers have a receipt.
+        let publisher = run.publisher.filter(|_| !messages.is_empty() && run.receipt.is_some());
+        let hold = publisher.map(|client| Arc::new(PendingCommand::with_receipt(client, run.receipt)));
 
         targets.retain(|target| {
             let (filter, id) = (&target.route().filter, target.session.fence.session);
@@ -149,9 +148,9 @@ impl Mqtt {
         let (buffered, capacity) = (self.buffer.bytes(), quota::capacity(&self.server.hub.limits));
         batch.pressed |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
-            hold.inspect(|hold| hold.fail());
             let refusal =
                 Refusal::new(Code::Storage, "the database does not keep up with persistent sessions");
+            hold.inspect(|hold| hold.fail(&refusal));
             self.log(&targets[0].session.name, &refusal, batch);
             return 0;
         }
@@ -240,7 +239,13 @@ impl Handler for Collector {
             && mqtt.may_receive(target)
         {
             let items: Vec<_> = messages.map(|one| message::item(&one)).collect();
-            let run = Accepted { channel, first_id: id.unwrap_or_default(), items: &items, publisher: None };
+            let run = Accepted {
+                channel,
+                first_id: id.unwrap_or_default(),
+                items: &items,
+                publisher: None,
+                receipt: None,
+            };
             mqtt.dispatch(&run, vec![target.clone()], batch);
         }
         Take::First(0, 0)

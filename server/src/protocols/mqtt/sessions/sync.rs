@@ -2,7 +2,6 @@
 
 use super::super::buffer::Write;
 use super::super::filter::{Filter, Parsed};
-use super::super::hold::Hold;
 use super::super::index::{filter_bytes, Stored, StoredRoute, SESSION_BYTES};
 use super::super::message::format;
 use super::super::record::Key;
@@ -14,7 +13,7 @@ use crate::engine::{Hint, POLL_INTERVAL};
 use crate::rt;
 use futures::future::{select, Either};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Batch, Farewell, Login, Now, Principal};
+use hubbub_hub::{Batch, Farewell, Login, Now, PendingCommand, Principal};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::session_queue;
@@ -59,7 +58,7 @@ struct Task {
     /// Whether the index or a connected session may lack something.
     is_stale: bool,
     /// The clients whose subscriptions are committed, and not yet in every server's index.
-    unconfirmed: Vec<Hold>,
+    unconfirmed: Vec<PendingCommand>,
     /// The state of the access rules when all principals were last checked.
     access_stamp: Option<u64>,
     /// The sessions whose principal this server has never seen valid, and since when.
@@ -187,7 +186,7 @@ impl Task {
                 Write::Enqueue(run) => {
                     mqtt.relay(run, &mut batch);
                     let hold = run.hold.as_ref().filter(|_| !run.targets.is_empty());
-                    hold.inspect(|hold| hold.fail()).is_none() && !run.targets.is_empty()
+                    hold.inspect(|hold| hold.fail(refusal)).is_none() && !run.targets.is_empty()
                 }
                 Write::Progress(_, progress) => {
                     progress.holds.clear();

@@ -1,0 +1,73 @@
+//! Tracks the commands of a client that complete in the background, and reports the outcome of its publishes.
+
+use crate::client::Client;
+use hubbub_shared::refusal::Refusal;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+/// The outcome of the commits that a run of messages depends on: its history, its jobs, its copies for MQTT sessions.
+///
+/// It is for protocols that acknowledge messages themselves. Clones share the outcome.
+#[derive(Clone, Default)]
+pub struct CommitReceipt(Arc<OnceLock<Refusal>>);
+
+impl CommitReceipt {
+    /// Returns the first failure. It is final once the publisher has no [`PendingCommand`].
+    pub fn failure(&self) -> Option<&Refusal> {
+        self.0.get()
+    }
+
+    /// Records that a commit has failed.
+    pub fn fail(&self, refusal: &Refusal) {
+        self.0.get_or_init(|| refusal.clone());
+    }
+}
+
+/// A guard that counts in [`Client::pending_commands`]. Dropping it wakes the client's connection.
+pub struct PendingCommand {
+    client: Arc<Client>,
+    receipt: Option<CommitReceipt>,
+}
+
+impl PendingCommand {
+    /// Counts one more pending command of the client.
+    pub fn new(client: &Arc<Client>) -> PendingCommand {
+        PendingCommand::with_receipt(client, None)
+    }
+
+    /// Like [`PendingCommand::new`], for a commit that reports its failure to `receipt`.
+    pub fn with_receipt(client: &Arc<Client>, receipt: Option<&CommitReceipt>) -> PendingCommand {
+        client.pending.fetch_add(1, Ordering::AcqRel);
+        PendingCommand { client: client.clone(), receipt: receipt.cloned() }
+    }
+
+    /// Returns the client that waits.
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// Returns the receipt, if the client's protocol has asked for one.
+    pub fn receipt(&self) -> Option<&CommitReceipt> {
+        self.receipt.as_ref()
+    }
+
+    /// Records a failure in the receipt, if there is one.
+    pub fn fail(&self, refusal: &Refusal) {
+        if let Some(receipt) = &self.receipt {
+            receipt.fail(refusal);
+        }
+    }
+}
+
+impl Clone for PendingCommand {
+    fn clone(&self) -> PendingCommand {
+        PendingCommand::with_receipt(&self.client, self.receipt.as_ref())
+    }
+}
+
+impl Drop for PendingCommand {
+    fn drop(&mut self) {
+        self.client.pending.fetch_sub(1, Ordering::AcqRel);
+        self.client.task.wake();
+    }
+}
