@@ -1,11 +1,10 @@
 //! Commands about the server itself.
 
 use super::context::{done, in_parts, Call, Outcome, Result, Server};
-use hubbub_hub::{memory, Client};
+use hubbub_hub::memory;
 use hubbub_shared::command::{phrases, Spoken, Verb, VERBS};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{HelpReply, HelpRow, PongReply, Reply, ServersReply, StatsReply};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a drain may take by default. A guess: enough for queues to empty.
