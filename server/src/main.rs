@@ -116,13 +116,23 @@ fn check(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Res
     Ok(0)
 }
 
+/// Returns the configured store, or the default if any option is wrong: that must not prevent a backup.
+fn store(matches: &ArgMatches, around: &Surroundings) -> config::StoreConfig {
+    config::load(matches, around).map_or(config::StoreConfig::Sqlite, |loaded| loaded.config.store)
+}
+
 fn check_database(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {
-    control::check_database(&config::find(matches, around)?, json, &mut io::stdout().lock())
+    control::check_database(
+        &config::find(matches, around)?,
+        &store(matches, around),
+        json,
+        &mut io::stdout().lock(),
+    )
 }
 
 fn backup(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
     let to: &PathBuf = options.get_one("file").expect("the argument is required");
-    control::backup(&config::find(matches, around)?, to, &mut io::stdout().lock())
+    control::backup(&config::find(matches, around)?, &store(matches, around), to, &mut io::stdout().lock())
 }
 
 fn migrate(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
@@ -144,7 +154,7 @@ fn migrate(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) ->
 
 fn rotate_secret(matches: &ArgMatches, around: &Surroundings) -> anyhow::Result<u8> {
     let store = config::load(matches, around)?.config.store;
-    control::rotate_secret(&config::find(matches, around)?, store.postgres(), &mut io::stdout().lock())
+    control::rotate_secret(&config::find(matches, around)?, &store, &mut io::stdout().lock())
 }
 
 fn status(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Result<u8> {

@@ -1,12 +1,12 @@
 //! `hubbubd check --database`, `backup` and `rotate-secret`: work on the database of a hub, also while it runs. Called by `main`.
 
-use super::find::database_dir;
-use crate::config::Finding;
-use crate::data_dir::{Location, Marker};
+use super::find::{database_dir, IN_MEMORY};
+use crate::config::{Finding, StoreConfig};
+use crate::data_dir::{has_own_database, Location, Marker};
 use anyhow::{bail, Context};
 use hubbub_hub::Stamp;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
-use hubbub_store::{Address, Database, Durability, Postgres, Reader, Report, Sqlite, SqliteReader};
+use hubbub_store::{Database, Durability, Postgres, Reader, Report, Sqlite, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -17,8 +17,13 @@ const GOOD: u8 = 0;
 const DAMAGED: u8 = 1;
 
 /// Reads the whole database, prints what is in it and what is wrong with it, and returns the exit code.
-pub fn check_database(wanted: &Finding, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
-    let folder = with_file(wanted)?;
+pub fn check_database(
+    wanted: &Finding,
+    store: &StoreConfig,
+    json: bool,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let folder = with_file(wanted, store)?;
     let report = hubbub_store::check(&folder)?;
     if json {
         let Report { channels, messages, bytes, damage, oddities, .. } = &report;
@@ -56,8 +61,8 @@ fn print(folder: &Path, report: &Report, out: &mut impl Write) -> io::Result<()>
 }
 
 /// Writes a consistent copy of the database to a new file.
-pub fn backup(wanted: &Finding, to: &Path, out: &mut impl Write) -> anyhow::Result<u8> {
-    let folder = with_file(wanted)?;
+pub fn backup(wanted: &Finding, store: &StoreConfig, to: &Path, out: &mut impl Write) -> anyhow::Result<u8> {
+    let folder = with_file(wanted, store)?;
     SqliteReader::open(&folder)?.backup(to)?;
     let bytes = std::fs::metadata(to).with_context(|| format!("cannot read {}", to.display()))?.len();
     writeln!(out, "copied the database of {} to {} ({bytes} bytes)", folder.display(), to.display())?;
@@ -65,14 +70,10 @@ pub fn backup(wanted: &Finding, to: &Path, out: &mut impl Write) -> anyhow::Resu
 }
 
 /// Replaces the cluster secret in the database. Running servers adopt the new one by themselves.
-pub fn rotate_secret(
-    wanted: &Finding,
-    postgres: Option<&Address>,
-    out: &mut impl Write,
-) -> anyhow::Result<u8> {
-    let mut database: Box<dyn Database> = match postgres {
+pub fn rotate_secret(wanted: &Finding, store: &StoreConfig, out: &mut impl Write) -> anyhow::Result<u8> {
+    let mut database: Box<dyn Database> = match store.postgres() {
         Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
-        None => Box::new(Sqlite::open_existing(&with_file(wanted)?)?),
+        None => Box::new(Sqlite::open_existing(&with_file(wanted, store)?)?),
     };
     let mut transaction = database.begin(Durability::Disk, &[])?;
     peers::rotate_secret(&mut *transaction, &crate::access::new_token()?)?;
@@ -84,14 +85,23 @@ pub fn rotate_secret(
 }
 
 /// Returns the directory of the SQLite file that the options select.
-fn with_file(wanted: &Finding) -> anyhow::Result<PathBuf> {
-    let folder = crate::data_dir::resolve(&database_dir(wanted)?)?;
-    match Marker::new(&folder).location()? {
-        Some(Location::Postgres(store)) => {
-            bail!(
-                "this server keeps its data in {store}: copy that with pg_dump, and check it with pg_amcheck"
-            )
-        }
-        _ => Ok(folder),
+fn with_file(wanted: &Finding, store: &StoreConfig) -> anyhow::Result<PathBuf> {
+    if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
+        bail!(IN_MEMORY);
     }
+    let folder = crate::data_dir::resolve(&database_dir(wanted)?)?;
+    if let Some(Location::Postgres(store)) = Marker::new(&folder).location()? {
+        bail!(
+            "this server keeps its data in {store}: copy that with pg_dump, check it with pg_amcheck, and give \
+             rotate-secret the --store option"
+        );
+    }
+    if !has_own_database(&folder)? {
+        bail!(
+            "there is no database in {}: is this the data folder? Servers without --data-dir share the database of their \
+             cluster, so select that with --cluster instead. Servers with --store memory have none",
+            folder.display()
+        );
+    }
+    Ok(folder)
 }

@@ -4,11 +4,15 @@
 
 use super::pid_file::{self, Found};
 use crate::cluster::discovery::RunDir;
-use crate::config::{Finding, PID_FILE};
+use crate::config::{Finding, StoreConfig, PID_FILE};
 use crate::data_dir::Marker;
 use anyhow::{bail, Context};
 use hubbub_shared::run::{RunFile, Serving, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
+
+/// The error of a command that needs the database of a hub that has none.
+pub const IN_MEMORY: &str =
+    "a hub with --store memory has no database file, and takes its secret from --cluster-secret-file";
 
 /// The hubs that were found.
 pub enum Target {
@@ -46,25 +50,32 @@ pub fn find(wanted: &Finding) -> anyhow::Result<Target> {
 }
 
 /// Returns the directory that has, or points to, the database of the hub that the options mean, whether it runs or not.
+///
+/// # Errors
+/// Fails if several hubs match, or the hub runs with `--store memory`.
 pub fn database_dir(wanted: &Finding) -> anyhow::Result<PathBuf> {
     let directory = |run: &RunFile| {
         let file = Path::new(run.serving.database.as_deref().unwrap_or_default());
         file.parent().filter(|_| file.is_absolute()).unwrap_or(&run.data_dir).to_owned()
     };
     let pid_file = match find(wanted)? {
-        Target::Several(running) if running.iter().all(|run| directory(run) == directory(&running[0])) => {
-            return Ok(directory(&running[0]));
+        Target::Several(mut running)
+            if running.iter().all(|run| directory(run) == directory(&running[0])) =>
+        {
+            running.swap_remove(0).pid_file
         }
         Target::Several(running) => bail!(which(&running, wanted)),
-        Target::PidFile(pid_file) => pid_file,
+        Target::PidFile(pid_file) => std::path::absolute(pid_file)?,
     };
-    let running = match RunDir::look(&wanted.run_dir.value)? {
-        Some(run_dir) if !wanted.is_exact => run_dir.running()?,
+    let running = match RunDir::look(&wanted.run_dir.value) {
+        Ok(Some(run_dir)) => run_dir.running()?,
+        Err(error) if !wanted.is_exact => return Err(error.into()),
         _ => Vec::new(),
     };
     Ok(match (running.iter().find(|run| run.pid_file == pid_file), &wanted.database_dir) {
+        (Some(run), _) if run.serving.database == Some(StoreConfig::Memory.to_string()) => bail!(IN_MEMORY),
         (Some(run), _) => directory(run),
-        _ if pid_file.starts_with(SERVICE_DATA_DIR) => SERVICE_DATA_DIR.into(),
+        _ if !wanted.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => SERVICE_DATA_DIR.into(),
         // A default data directory has a marker of its own only for PostgreSQL or an earlier version.
         (None, Some(shared))
             if wanted.name.is_none() || Marker::new(&wanted.data_dir).location()?.is_none() =>

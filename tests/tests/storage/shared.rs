@@ -223,6 +223,30 @@ fn without_a_data_directory_the_database_depends_only_on_the_cluster() {
 }
 
 #[test]
+fn backup_finds_the_database_of_a_second_server_or_says_why_there_is_none() {
+    let home = tempfile::tempdir().unwrap();
+    let (run_dir, copy) = (home.path().join("run"), home.path().join("copy.db"));
+    let unnamed = || hub::builder().default_data_dir(home.path()).run_dir(&run_dir);
+    let run =
+        |args: &[&str]| hubbubd(&[args, &["--run-dir", run_dir.to_str().unwrap()]].concat(), home.path());
+    let backup = |args: &[&str]| run(&[&["backup", copy.to_str().unwrap()], args].concat());
+    let assert_fails = |finished: Finished, why: &str| assert!(finished.stderr.contains(why), "{finished:?}");
+
+    let _first = unnamed().start();
+    let mut second = unnamed().args(["--cluster", "blue"]).start();
+    let directory = home.path().join("hubbub").join(second.ready()["name"].as_str().unwrap());
+    let by_directory = ["--data-dir", directory.to_str().unwrap()];
+    assert!(backup(&by_directory).ok().contains("@blue"));
+    stop(&mut second);
+    assert_fails(backup(&by_directory), "select that with --cluster");
+
+    let _in_memory = unnamed().name("volatile").args(["--cluster", "red", "--store", "memory"]).start();
+    assert_fails(backup(&["--name", "volatile"]), "--store memory has no database");
+    assert_fails(backup(&["--store", "memory"]), "--store memory has no database");
+    assert_fails(run(&["rotate-secret", "--store", "memory"]), "--cluster-secret-file");
+}
+
+#[test]
 fn the_default_directory_follows_its_merged_database() {
     let (home, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let default = || hub::builder().name("a").default_data_dir(home.path()).start();
