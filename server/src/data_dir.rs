@@ -65,12 +65,16 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
 pub enum Flag {
     /// An account, rule or ban has been committed to the database.
     HasAcl,
+    /// The file was created for the cluster whose default directory this is. That of an earlier version may be any cluster's.
+    ClusterKnown,
 }
 
 impl Flag {
-    fn as_str(self) -> &'static str {
+    /// Returns its line in the marker.
+    pub fn as_str(self) -> &'static str {
         match self {
             Flag::HasAcl => "has-acl",
+            Flag::ClusterKnown => "cluster-known",
         }
     }
 }

@@ -271,6 +271,41 @@ fn diverged_files_are_merged_into_postgres() {
 }
 
 #[test]
+fn a_cluster_does_not_start_empty_after_the_default_cluster_has_upgraded_its_file() {
+    let fixture = Fixture::open("sqlite");
+    let (root, base) = (fixture.root.path(), fixture.root.path().join("hubbub"));
+    fixture.load_sqlite("alpha");
+    fs::rename(root.join("alpha"), &base).unwrap();
+    let unnamed = |cluster: &str| {
+        let builder = hub::builder().default_data_dir(root).data_dir(&base).run_dir(&root.join("run"));
+        builder.args(["--cluster", cluster])
+    };
+    let assert_refused = || {
+        let log = unnamed("blue").try_start().err().expect("the start is refused");
+        assert!(log.contains("may have the data and accounts of this cluster"), "{log}");
+    };
+
+    // While the other server runs, this one gets another data directory.
+    let plain = unnamed("hubbub").start();
+    assert_refused();
+    plain.kill();
+    assert_refused();
+
+    // Each of the two fixes that the error names.
+    let marker = fs::read_to_string(base.join("store")).unwrap();
+    fs::write(base.join("store"), format!("{marker}cluster-known\n")).unwrap();
+    unnamed("red").start().kill();
+    fs::write(base.join("store"), marker).unwrap();
+    for entry in fs::read_dir(&base).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name.starts_with("hubbub.db") || name == "store" {
+            fs::rename(base.join(&name), base.join("@blue").join(&name)).unwrap();
+        }
+    }
+    fixture.check_access(&unnamed("blue").start());
+}
+
+#[test]
 fn one_default_directory_is_adopted_and_several_need_a_merge() {
     for (name, servers) in [("sqlite", &["alpha"][..]), ("cluster", &["alpha", "beta"])] {
         let fixture = Fixture::open(name);

@@ -48,7 +48,11 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
             let database = retry(|| open(&home.directory))
                 .map_err(|error| with_recovery(error, &home.directory, None))?;
             let description = home.directory.join(SQLITE_FILE).display().to_string();
-            prepare(Box::new(database), &home.directory, None, description)?
+            let opened = prepare(Box::new(database), &home.directory, None, description)?;
+            if !must_exist && config.database_dir.is_some() {
+                Marker::new(&home.directory).set(Flag::ClusterKnown)?;
+            }
+            opened
         }
         StoreConfig::Postgres(address) => {
             let was_postgres = matches!(location, Some(Location::Postgres(_)));

@@ -39,6 +39,9 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
         (Some(directory), ..) => {
             crate::files::create_private_dir(directory)?;
             upgrade::adopt_default_directories(directory, data_dir)?;
+            if config.name.is_default {
+                upgrade::check_default_file(&config.data_dir.value, directory, data_dir)?;
+            }
             (directory.clone(), false)
         }
         (None, Some(Location::Shared(directory)), _) => (resolve(&directory)?, true),

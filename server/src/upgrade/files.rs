@@ -45,7 +45,7 @@ pub fn unmerged_directories(home: &Path) -> io::Result<Vec<PathBuf>> {
 /// Fails with instructions if there are other files to merge.
 pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_home = has_own_database(home)?;
-    // The first server of any cluster has the directory in which the default cluster has its file.
+    // The first server of any cluster has the directory in which the default cluster has its file. See `check_default_file`.
     let is_default_home = home.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
     let has_own = data_dir != home && !is_default_home && has_own_database(data_dir)?;
 
@@ -74,6 +74,30 @@ pub fn adopt_default_directories(home: &Path, data_dir: &Path) -> anyhow::Result
     }
 }
 
+/// Makes sure that an unnamed server of the cluster in `home` does not leave its data behind in the default directory `base`.
+///
+/// Earlier versions kept the file of the first unnamed server there, whatever its cluster. A server of the default cluster
+/// may have upgraded it since.
+///
+/// # Errors
+/// Fails with instructions until the operator has said which cluster that file belongs to.
+pub fn check_default_file(base: &Path, home: &Path, data_dir: &Path) -> anyhow::Result<()> {
+    let marker = Marker::new(base);
+    let has_adopted = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
+    if base == home || has_adopted || !has_own_database(base)? || marker.has(Flag::ClusterKnown)? {
+        return Ok(());
+    }
+    bail!(
+        "{file} was written by an earlier version, and may have the data and accounts of this cluster. If so, stop all \
+         servers, and move {file}* and {marker} to {home}. If it belongs to the default cluster, append the line `{flag}` to \
+         {marker}",
+        file = base.join(SQLITE_FILE).display(),
+        marker = marker.path().display(),
+        home = home.display(),
+        flag = Flag::ClusterKnown.as_str(),
+    )
+}
+
 /// Copies a database to a directory that has none, and makes the source point to the copy.
 fn copy(source: &Path, home: &Path) -> anyhow::Result<()> {
     let _stopped = Sqlite::lock_stopped(source)?;
@@ -86,6 +110,7 @@ fn copy(source: &Path, home: &Path) -> anyhow::Result<()> {
 
     let marker = Marker::new(home);
     marker.set_location(&Location::Own)?;
+    marker.set(Flag::ClusterKnown)?;
     if Marker::new(source).has(Flag::HasAcl)? {
         marker.set(Flag::HasAcl)?;
     }

@@ -10,7 +10,7 @@ mod mqtt;
 mod schedules;
 
 pub use attachments::import_files;
-pub use files::{adopt_default_directories, file_has_acl, unmerged_directories};
+pub use files::{adopt_default_directories, check_default_file, file_has_acl, unmerged_directories};
 
 use hubbub_store::{repository, Database, Durability, Error, Transaction};
 
