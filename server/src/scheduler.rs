@@ -4,15 +4,16 @@
 //! A message for a durable channel is committed together with the deletion of its timer, so it is published exactly once.
 //! Any other message is published again if its server fails before the deletion.
 
-use crate::engine::schedules::{Envelope, Schedule};
-use crate::engine::{TimerConsumer, POLL_INTERVAL};
+use crate::engine::schedules::Schedule;
+use crate::engine::{Consumer, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use futures::future::{select, Either};
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{escaped_len, Batch, Now};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::queue::{Claim, Lease};
+use hubbub_store::repository::queue::{self, Claim, Job};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,12 +34,12 @@ const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// Publishes messages when they are due, until `stop` completes.
 pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
     let Ok(schedules) = server.schedules() else { return };
-    let next_due = schedules.timers.next_due().await;
-    if next_due.is_ok_and(|next| next.is_some_and(|next| next < STARTUP_GRACE)) {
+    let next_due = schedules.timers.query(Tenant::default().id, queue::next_due).await;
+    if next_due.is_ok_and(|next| next.flatten().is_some_and(|next| next < STARTUP_GRACE)) {
         rt::sleep(STARTUP_GRACE).await;
     }
 
-    let consumer = schedules.timers.consumer().await;
+    let consumer = schedules.timers.consumer();
     let mut stop = pin!(stop);
     while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
         // The sender's credentials may be newer than this server's cache. On failure, the leases expire.
@@ -59,13 +60,13 @@ pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
 }
 
 /// Publishes the schedules of one claim, with pauses in which subscribers can empty their queues.
-async fn publish(
-    server: &Server,
-    writer: &Writer,
-    consumer: &TimerConsumer<Envelope>,
-    due: Vec<(Lease, Schedule)>,
-) {
-    let mut due = due.into_iter().peekable();
+async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec<Job>) {
+    let decode = |job: Job| {
+        let lease = job.lease;
+        let schedule = Schedule::from_job(job).inspect_err(|error| log::error!(job = lease.job; "{error}"));
+        Some((lease, schedule.ok()?))
+    };
+    let mut due = due.into_iter().filter_map(decode).peekable();
     while due.peek().is_some() {
         let (mut batch, mut bytes, mut receipts) = (Batch::new(Now::read()), 0, Vec::new());
         while let Some((lease, schedule)) = due.next_if(|_| bytes <= server.hub.limits.max_queue / 8) {
@@ -93,14 +94,9 @@ async fn publish(
         }
 
         // If any of these fails, the leases expire.
-        if !denied.is_empty() {
-            let _ = consumer.jobs.ack(denied).await;
-        }
-        for (leases, delay) in [(full, RETRY_WHEN_FULL), (failed, RETRY_AFTER_FAILURE)] {
-            if !leases.is_empty() {
-                let _ = consumer.jobs.nack(leases, delay).await;
-            }
-        }
+        let _ = consumer.ack(denied).await;
+        let _ = consumer.nack(full, RETRY_WHEN_FULL).await;
+        let _ = consumer.nack(failed, RETRY_AFTER_FAILURE).await;
         rt::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
     }
 }

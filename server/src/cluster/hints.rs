@@ -12,16 +12,16 @@ use std::sync::{Arc, Weak};
 /// What has changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Hint {
-    /// A queue has new or released jobs.
+    /// The queue of a consumer group has new or released jobs.
     Queue(QueueId),
+    /// The queue with this name has new or released jobs.
+    NamedQueue(String),
     /// Accounts, tokens, rules, bans or the server welcome have changed.
     Acl,
     /// The account with this name has a new offline message.
     Inbox(String),
     /// A consumer group was created or deleted, or has a new owner.
     Groups,
-    /// Failed jobs wait to be published as dead letters.
-    DeadLetters,
     /// MQTT retained messages.
     Retained,
     /// Persistent MQTT sessions, or their queues.

@@ -4,7 +4,7 @@
 //! before it has read everything resets the connection. A message is deleted once it was written, and the connection has
 //! lasted for [`CONFIRMATION`] or ended without a reset. Until then it is leased, so no other connection receives it.
 
-use super::{Engine, POLL_INTERVAL};
+use super::{Claimed, Engine, POLL_INTERVAL};
 use crate::cluster::hints::Hint;
 use crate::net::writer::Writer;
 use crate::rt;
@@ -96,15 +96,15 @@ impl Inboxes {
         let mut is_empty = false;
         while let Some(client) = self.next_reader(&account, is_empty) {
             let claimed = claim(&engine, &account, &client).await;
-            is_empty = matches!(claimed, Ok(None));
+            is_empty = matches!(claimed, Ok(Claimed::Empty));
             let pause = match claimed {
-                Ok(None) => continue,
-                Ok(Some(jobs)) if !jobs.is_empty() => {
+                Ok(Claimed::Empty) => continue,
+                Ok(Claimed::Jobs(jobs)) => {
                     send(&engine, &writer, &account, client, jobs).await;
                     continue;
                 }
                 // The connection that has leased them may still fail.
-                Ok(Some(_)) => POLL_INTERVAL,
+                Ok(Claimed::NotDue(_)) => POLL_INTERVAL,
                 Err(_) => RETRY_DELAY,
             };
             drop(client);
@@ -132,21 +132,12 @@ fn is_reader(client: &Client, account: &AccountId) -> bool {
     client.outbox.is_open() && client.takes_direct() && client.principal().account() == Some(account)
 }
 
-/// Leases as many messages as fit into the client's outbox. Returns `None` if the inbox is empty.
-async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<Option<Vec<Job>>, Refusal> {
+/// Leases as many messages as fit into the client's outbox.
+async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<Claimed, Refusal> {
     let (name, serial) = (fold(&account.name), account.serial);
-    let next_due = engine.store.query(client.tenant().id, move |sql| {
-        let Some(id) = inbox::find(sql, &name, serial)? else { return Ok(None) };
-        Ok(queue::next_due(sql, id)?.map(|delay| (id, delay)))
-    });
-    let Some((id, delay)) = next_due.await? else { return Ok(None) };
-    if !delay.is_zero() {
-        return Ok(Some(Vec::new()));
-    }
-
     // JSON escapes take up to six bytes each.
     let claim = Claim { jobs: BATCH, bytes: client.outbox.room() / 6, lease: LEASE };
-    engine.store.transact_relaxed(move |sql| queue::claim(sql, id, claim)).await.map(Some)
+    engine.try_claim(client.tenant().id, move |sql| inbox::find(sql, &name, serial), claim).await
 }
 
 /// Writes messages to a client, and leaves their confirmation to another task.

@@ -3,25 +3,23 @@
 mod acl;
 pub mod attachments;
 mod backfill;
-mod consumer;
 mod group_job;
 mod inbox;
+mod queue;
 pub mod schedules;
-mod timers;
+mod timer;
 
 pub use crate::cluster::hints::Hint;
 pub use acl::AclSync;
-pub use consumer::Consumer;
 pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;
-pub use timers::{Timer, TimerConsumer, Timers};
+pub use queue::{Claimed, Consumer, Queue};
+pub use timer::Timer;
 
 use crate::cluster::hints::Hints;
 use crate::net::writer::Writer;
 use crate::store::Store;
 use hubbub_hub::{Batch, Now};
-use hubbub_shared::refusal::Refusal;
-use hubbub_store::repository::queue::{self, NewJob, QueueId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,31 +35,6 @@ pub struct Engine {
     pub store: Arc<Store>,
     /// Notifies this server and the others of changes.
     pub hints: Arc<Hints>,
-}
-
-impl Engine {
-    /// Returns the queue with this name, and creates it if necessary.
-    pub async fn open_queue(&self, name: &str) -> Result<QueueId, Refusal> {
-        let name = name.to_owned();
-        self.store.transact(move |sql| queue::open(sql, &name)).await
-    }
-
-    /// Commits a job that is due now, and wakes the queue's consumers.
-    ///
-    /// To commit jobs together with other rows, call [`queue::enqueue`] in a transaction and announce [`Hint::Queue`].
-    pub async fn enqueue(&self, queue: QueueId, payload: Vec<u8>) -> Result<(), Refusal> {
-        let transaction = self.store.transact(move |sql| {
-            queue::enqueue(sql, queue, &[NewJob { payload: &payload, ..NewJob::default() }])
-        });
-        transaction.await?;
-        self.hints.announce(Hint::Queue(queue));
-        Ok(())
-    }
-
-    /// Returns a consumer of a queue. The consumers on all servers compete for its jobs.
-    pub fn consumer(&self, queue: QueueId) -> Consumer {
-        Consumer::new(self.store.clone(), self.hints.clone(), queue)
-    }
 }
 
 /// Runs the continuations of finished database work on the executor, until the store is closed.

@@ -1,6 +1,6 @@
 //! Storage of scheduled messages as durable timers, with their quotas. Callers authorize; `crate::scheduler` publishes.
 
-use super::{Engine, Timer, Timers, POLL_INTERVAL};
+use super::{Engine, Queue, Timer, POLL_INTERVAL};
 use hubbub_hub::quota::{exceeded, network, Tenant};
 use hubbub_hub::{memory, Item, Principal};
 use hubbub_shared::encoding::Payload;
@@ -121,7 +121,7 @@ pub fn scoped_key(scope: &str, channel: &str, key: &str) -> String {
 #[derive(Clone)]
 pub struct Schedules {
     /// Their timers.
-    pub timers: Timers<Envelope>,
+    pub timers: Queue,
     engine: Engine,
     /// When the size of all schedules was last summed, and that sum adjusted by this server's changes since.
     total: Arc<Mutex<Option<(Instant, usize)>>>,
@@ -130,11 +130,7 @@ pub struct Schedules {
 impl Schedules {
     /// Returns the schedules in an engine's database.
     pub fn new(engine: &Engine) -> Schedules {
-        Schedules {
-            timers: Timers::new(engine, schedule::QUEUE),
-            engine: engine.clone(),
-            total: Arc::default(),
-        }
+        Schedules { timers: engine.queue(schedule::QUEUE), engine: engine.clone(), total: Arc::default() }
     }
 
     /// Commits a schedule, and returns its id and due time. If it replaces one with the same key, it inherits the id.

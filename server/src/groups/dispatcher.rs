@@ -241,7 +241,7 @@ impl Dispatcher {
         let hints = completions.iter().filter_map(|completion| match completion.disposition {
             Disposition::Ack => None,
             Disposition::Retry(_) | Disposition::Release => Some(Hint::Queue(completion.job.group.id)),
-            Disposition::DeadLetter(_) => Some(Hint::DeadLetters),
+            Disposition::DeadLetter(_) => Some(Hint::NamedQueue(groups::DEAD_LETTER_QUEUE.to_owned())),
         });
         for hint in hints.collect::<BTreeSet<_>>() {
             self.engine.hints.announce(hint);

@@ -4,7 +4,7 @@
 mod dispatcher;
 
 use crate::cluster::hints::Hint;
-use crate::engine::{Engine, POLL_INTERVAL};
+use crate::engine::{Claimed, Consumer, Engine, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::{group_definition, Result, Server};
 use crate::rt;
@@ -18,7 +18,7 @@ use hubbub_shared::limits::QUEUE_LIVES;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::Code;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
-use hubbub_store::repository::queue::{self, Claim};
+use hubbub_store::repository::queue::{Claim, Job};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -87,8 +87,15 @@ impl GroupTasks {
     pub async fn stop(self) {
         self.stop.close();
         let _ = self.stopped.await;
-        if !self.context.server.hub.groups.all().is_empty() {
-            while self.context.publish_dead_letters().await == Ok(true) {}
+        if self.context.server.hub.groups.all().is_empty() {
+            return;
+        }
+
+        let consumer = self.context.engine.queue(DEAD_LETTER_QUEUE).consumer();
+        while let Ok(Claimed::Jobs(jobs)) = consumer.try_claim(DEAD_LETTERS).await {
+            if !self.context.publish_dead_letters(&consumer, jobs).await {
+                break;
+            }
         }
     }
 }
@@ -134,9 +141,6 @@ impl Context {
                 for hint in due.into_iter().map(Hint::Queue) {
                     hints.notify_local(&hint);
                 }
-                if status.has_dead_letters {
-                    hints.notify_local(&Hint::DeadLetters);
-                }
                 if status.needs_maintenance {
                     let _ = wake_maintenance.try_send(());
                 }
@@ -175,22 +179,14 @@ impl Context {
     }
 
     async fn relay_dead_letters(self) {
-        let staged = self.engine.hints.subscribe(|hint| *hint == Hint::DeadLetters);
+        let consumer = self.engine.queue(DEAD_LETTER_QUEUE).consumer();
         loop {
-            staged.next().await;
-            while self.publish_dead_letters().await == Ok(true) {}
+            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTERS).await).await;
         }
     }
 
-    /// Publishes one batch of staged dead letters. Returns whether there were any.
-    async fn publish_dead_letters(&self) -> Result<bool> {
-        let store = &self.engine.store;
-        let claim = store.transact_relaxed(|sql| match queue::find(sql, DEAD_LETTER_QUEUE)? {
-            Some(id) => queue::claim(sql, id, DEAD_LETTERS),
-            None => Ok(Vec::new()),
-        });
-        let jobs = claim.await?;
-
+    /// Publishes staged dead letters. Returns false if some must be retried.
+    async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
         let (mut receipts, mut batch) = (Vec::new(), Batch::new(Now::read()));
         for job in &jobs {
             self.writer.pace(&mut batch).await;
@@ -210,15 +206,12 @@ impl Context {
                 Err(_) => failed.push(job.lease),
             }
         }
-        if !damaged.is_empty() || !failed.is_empty() {
-            let write = store.transact_relaxed(move |sql| {
-                queue::ack(sql, &damaged)?;
-                queue::nack(sql, &failed, POLL_INTERVAL)
-            });
-            write.await?;
-            return Ok(false);
-        }
-        Ok(!jobs.is_empty())
+
+        // If either fails, the leases expire.
+        let is_complete = failed.is_empty();
+        let _ = consumer.ack(damaged).await;
+        let _ = consumer.nack(failed, POLL_INTERVAL).await;
+        is_complete
     }
 
     /// Deletes unused groups. The first round comes after an interval, so that workers can return after a long downtime.

@@ -8,7 +8,7 @@ use hubbub_server::engine::{self, Engine};
 use hubbub_server::net::writer::Writer;
 use hubbub_server::store::Store;
 use hubbub_shared::limits::Limits;
-use hubbub_store::repository::queue::Claim;
+use hubbub_store::repository::queue::{enqueue, Claim, NewJob};
 use hubbub_store::Sqlite;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,11 @@ fn a_task_consumes_a_queue_and_retries_a_failed_job() {
     let engine = Engine { store, hints: Arc::default() };
 
     let attempts = block_on(async {
-        let queue = engine.open_queue("thumbnails").await.unwrap();
-        let consumer = engine.consumer(queue);
+        let queue = engine.queue("thumbnails");
+        let consumer = queue.consumer();
         for name in ["a.png", "b.png"] {
-            engine.enqueue(queue, name.into()).await.unwrap();
+            let job = NewJob { payload: name.as_bytes(), ..NewJob::default() };
+            queue.transact(move |sql, id| enqueue(sql, id, &[job])).await.unwrap();
         }
 
         let mut attempts = Vec::new();

@@ -47,8 +47,6 @@ pub struct Status {
     pub version: i64,
     /// Whether a backfill is unfinished, or a deleted group still has to be purged.
     pub needs_maintenance: bool,
-    /// Whether jobs in [`DEAD_LETTER_QUEUE`] are due.
-    pub has_dead_letters: bool,
 }
 
 /// Returns the version of the set of groups and their owners.
@@ -59,11 +57,10 @@ pub fn version(sql: &mut (impl Sql + ?Sized)) -> Result<i64, Error> {
 /// Returns the version, and whether there is background work.
 pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
     let select = "SELECT groups_version,
-            EXISTS (SELECT 1 FROM group_backfill) OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL),
-            EXISTS (SELECT 1 FROM job WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms <= now_ms())
+            EXISTS (SELECT 1 FROM group_backfill) OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
         FROM hub";
-    let row = sql.query_one(select, &[&DEAD_LETTER_QUEUE])?;
-    Ok(Status { version: row.get(0)?, needs_maintenance: row.get(1)?, has_dead_letters: row.get(2)? })
+    let row = sql.query_one(select, &[])?;
+    Ok(Status { version: row.get(0)?, needs_maintenance: row.get(1)? })
 }
 
 /// Returns all groups.

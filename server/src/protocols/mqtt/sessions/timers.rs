@@ -3,7 +3,7 @@
 use super::super::message::{self, Terms};
 use super::super::record::{PendingWill, Will};
 use super::{Mqtt, Runtime};
-use crate::engine::{Hint, POLL_INTERVAL};
+use crate::engine::Hint;
 use crate::operations::{Caller, Receipt};
 use crate::rt;
 use futures::future::{join_all, FutureExt};
@@ -11,7 +11,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Now};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::Refusal;
-use hubbub_store::repository::queue::{self, Claim, Lease};
+use hubbub_store::repository::queue::{Claim, Lease};
 use hubbub_store::repository::sessions::{self, Timer};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +23,7 @@ impl Mqtt {
     pub(super) fn start_timers(self: &Arc<Self>, runtime: &Runtime) {
         let (this, engine, writer) = (self.clone(), runtime.engine.clone(), runtime.writer.clone());
         rt::spawn(async move {
-            // The first session creates the queue, so that a hub without MQTT clients writes nothing.
-            let timers = loop {
-                let found =
-                    engine.store.query(Tenant::default().id, |sql| queue::find(sql, sessions::TIMERS));
-                match found.await {
-                    Ok(Some(timers)) => break timers,
-                    _ => rt::sleep(POLL_INTERVAL).await,
-                }
-            };
-
-            let consumer = engine.consumer(timers);
+            let consumer = engine.queue(sessions::TIMERS).consumer();
             loop {
                 let jobs = consumer.claim(CLAIM).await;
                 // The links may be closed already, so these are left to another server.
@@ -64,9 +54,7 @@ impl Mqtt {
 
                 // A timer whose commit fails is claimed again when its lease expires.
                 join_all(commits).await;
-                if !dropped.is_empty() {
-                    let _ = consumer.ack(dropped).await;
-                }
+                let _ = consumer.ack(dropped).await;
                 engine.hints.announce(Hint::Sessions);
             }
         });

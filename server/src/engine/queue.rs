@@ -1,0 +1,148 @@
+//! Named durable queues, and the consumers that claim and complete their jobs.
+
+use super::{Engine, POLL_INTERVAL};
+use crate::cluster::hints::{Hint, HintSubscription};
+use crate::rt;
+use hubbub_hub::quota::Tenant;
+use hubbub_shared::refusal::Refusal;
+use hubbub_store::repository::queue::{self, Claim, Job, Lease, QueueId};
+use hubbub_store::{Error, Sql};
+use std::time::{Duration, Instant};
+
+/// The pause after another server has claimed the due jobs first. A guess at the length of its transaction.
+const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
+
+/// The result of one attempt to claim jobs.
+#[derive(Debug)]
+pub enum Claimed {
+    /// At least one job was leased.
+    Jobs(Vec<Job>),
+    /// The next job is due after this time.
+    NotDue(Duration),
+    /// The queue is empty, or does not exist.
+    Empty,
+}
+
+impl Engine {
+    /// Returns the queue with this name. Its first transaction creates it, so an unused queue causes no writes.
+    pub fn queue(&self, name: &'static str) -> Queue {
+        Queue { engine: self.clone(), name }
+    }
+
+    /// Leases the due jobs of the queue that `find` returns. Takes the write lock only if there are any.
+    pub(super) async fn try_claim(
+        &self,
+        tenant: u64,
+        find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
+        claim: Claim,
+    ) -> Result<Claimed, Refusal> {
+        let next_due = self.store.query(tenant, move |sql| {
+            let Some(id) = find(sql)? else { return Ok(None) };
+            Ok(queue::next_due(sql, id)?.map(|delay| (id, delay)))
+        });
+        let Some((id, delay)) = next_due.await? else { return Ok(Claimed::Empty) };
+        if !delay.is_zero() {
+            return Ok(Claimed::NotDue(delay));
+        }
+
+        let jobs = self.store.transact_relaxed(move |sql| queue::claim(sql, id, claim)).await?;
+        Ok(if jobs.is_empty() { Claimed::NotDue(CONTENTION_PAUSE) } else { Claimed::Jobs(jobs) })
+    }
+}
+
+/// A named durable queue. All methods that return a result fail with `storage` if the database is unavailable.
+#[derive(Clone)]
+pub struct Queue {
+    engine: Engine,
+    name: &'static str,
+}
+
+impl Queue {
+    /// Commits `work`, which may change jobs together with other rows, and wakes the consumers.
+    ///
+    /// The rules of [`Store::transact`](crate::store::Store::transact) apply.
+    pub async fn transact<R: Send + 'static>(
+        &self,
+        mut work: impl FnMut(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
+    ) -> Result<R, Refusal> {
+        let name = self.name;
+        let transaction = self.engine.store.transact(move |sql| {
+            let queue = queue::open(sql, name)?;
+            work(sql, queue)
+        });
+        transaction.await.inspect(|_| self.wake_consumers())
+    }
+
+    /// Runs `work` on the reader thread for the tenant with this id. Returns `None` if the queue was never written.
+    pub async fn query<R: Send + 'static>(
+        &self,
+        tenant: u64,
+        work: impl FnOnce(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
+    ) -> Result<Option<R>, Refusal> {
+        let (store, name) = (&self.engine.store, self.name);
+        store
+            .query(tenant, move |sql| queue::find(sql, name)?.map(|queue| work(sql, queue)).transpose())
+            .await
+    }
+
+    /// Wakes the consumers on all servers.
+    fn wake_consumers(&self) {
+        self.engine.hints.announce(Hint::NamedQueue(self.name.to_owned()));
+    }
+
+    /// Returns a consumer, which competes with those on other servers.
+    pub fn consumer(&self) -> Consumer {
+        let own = Hint::NamedQueue(self.name.to_owned());
+        let wakeups = self.engine.hints.subscribe(move |hint| *hint == own);
+        Consumer { queue: self.clone(), wakeups }
+    }
+}
+
+/// A consumer of a durable queue. Delivery is at least once: a job whose lease expires is claimed again.
+///
+/// Claims and acknowledgements are committed without an fsync, so a power failure can repeat a job.
+pub struct Consumer {
+    queue: Queue,
+    wakeups: HintSubscription,
+}
+
+impl Consumer {
+    /// Waits until jobs are due, and leases at least one. Retries while the database is unavailable.
+    ///
+    /// If the future is dropped, jobs that it has leased become due again when their leases expire.
+    pub async fn claim(&self, claim: Claim) -> Vec<Job> {
+        loop {
+            let pause = match self.try_claim(claim).await {
+                Ok(Claimed::Jobs(jobs)) => return jobs,
+                Ok(Claimed::NotDue(delay)) => delay.min(POLL_INTERVAL),
+                Ok(Claimed::Empty) | Err(_) => POLL_INTERVAL,
+            };
+            rt::before(Instant::now() + pause, self.wakeups.next()).await;
+        }
+    }
+
+    /// Leases the jobs that are due now, in the order of their due times. Fails with `storage`.
+    pub async fn try_claim(&self, claim: Claim) -> Result<Claimed, Refusal> {
+        let Queue { ref engine, name } = self.queue;
+        engine.try_claim(Tenant::default().id, move |sql| queue::find(sql, name), claim).await
+    }
+
+    /// Deletes completed jobs. Returns for each lease whether it was still valid, or fails with `storage`.
+    pub async fn ack(&self, leases: Vec<Lease>) -> Result<Vec<bool>, Refusal> {
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.queue.engine.store.transact_relaxed(move |sql| queue::ack(sql, &leases)).await
+    }
+
+    /// Makes failed jobs due again after `delay`. Returns for each lease whether it was still valid, or fails with
+    /// `storage`.
+    pub async fn nack(&self, leases: Vec<Lease>, delay: Duration) -> Result<Vec<bool>, Refusal> {
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        let transaction =
+            self.queue.engine.store.transact_relaxed(move |sql| queue::nack(sql, &leases, delay));
+        transaction.await.inspect(|_| self.queue.wake_consumers())
+    }
+}
