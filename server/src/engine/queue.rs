@@ -94,7 +94,12 @@ impl Queue {
     pub fn consumer(&self) -> Consumer {
         let own = Hint::NamedQueue(self.name.to_owned());
         let wakeups = self.engine.hints.subscribe(move |hint| *hint == own);
-        Consumer { queue: self.clone(), wakeups }
+        Consumer { queue: self.clone(), wakeups, is_expiry: false }
+    }
+
+    /// Returns a consumer of timers that delete data. It claims none for an hour after the wall clock has jumped.
+    pub fn expiry_consumer(&self) -> Consumer {
+        Consumer { is_expiry: true, ..self.consumer() }
     }
 }
 
@@ -104,6 +109,7 @@ impl Queue {
 pub struct Consumer {
     queue: Queue,
     wakeups: HintSubscription,
+    is_expiry: bool,
 }
 
 impl Consumer {
@@ -124,6 +130,9 @@ impl Consumer {
     /// Leases the jobs that are due now, in the order of their due times. Fails with `storage`.
     pub async fn try_claim(&self, claim: Claim) -> Result<Claimed, Refusal> {
         let Queue { ref engine, name } = self.queue;
+        if self.is_expiry && !engine.store.may_expire() {
+            return Ok(Claimed::NotDue(POLL_INTERVAL));
+        }
         engine.try_claim(Tenant::default().id, move |sql| queue::find(sql, name), claim).await
     }
 

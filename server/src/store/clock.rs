@@ -33,6 +33,14 @@ impl ClockMonitor {
 }
 
 #[cfg(test)]
+impl super::Store {
+    /// Pauses expiry, as if the wall clock had jumped.
+    pub fn simulate_clock_jump(&self) {
+        self.clock.lock().paused_until = Some(Instant::now() + PAUSE);
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

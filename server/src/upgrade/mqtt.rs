@@ -136,7 +136,8 @@ fn import_session(sql: &mut dyn Transaction, key: &str, stored: Charged<Session>
     });
     let principal = principal.to_string();
     let identity = Identity { key: key.to_owned(), name, principal, owner, expiry_s, ..Identity::default() };
-    let attached = sessions::attach(sql, &Attach { identity, expected: None, is_clean: true })?;
+    let attached =
+        sessions::attach(sql, &Attach { identity, expected: None, is_clean: true, may_expire: false })?;
     let Some(fence) = attached.and_then(|attached| attached.fence) else { return Ok(()) };
 
     let subscriptions = filters.into_iter().map(|Filter { text, options, id, number, lacks_retained }| {

@@ -279,12 +279,13 @@ impl Mqtt {
             let is_revoked = |old: &Arc<Stored>| {
                 self.server.access.check_not_revoked(&old.login.principal, Now::read().unix_ms).is_err()
             };
+            let store = &self.runtime().engine.store;
             let claim = Attach {
                 identity: identity.clone(),
                 is_clean: request.is_clean || stored.as_ref().is_some_and(is_revoked),
                 expected: stored.map(|old| old.fence),
+                may_expire: store.may_expire(),
             };
-            let store = &self.runtime().engine.store;
             if let Some(attached) = store.transact(move |sql| sessions::attach(sql, &claim)).await? {
                 return Ok(attached);
             }

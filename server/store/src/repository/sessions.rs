@@ -3,14 +3,16 @@
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
 
 use super::feed::{self, Changes, Version};
-use super::queue::{self, Lease, NewJob, QueueId};
+use super::queue::{self, NewJob, QueueId};
 use super::{lock_hub, session_queue};
 use crate::{Error, Row, Sql};
 use std::collections::HashMap;
 
 pub(super) const FEED: &str = "sessions";
-/// The name of the queue with the timers of all sessions.
-pub const TIMERS: &str = "mqtt/timers";
+/// The name of the queue with the timers that end sessions. Pass its jobs to [`expire`].
+pub const EXPIRIES: &str = "mqtt/timers";
+/// The name of the queue with the timers of delayed wills. The metadata of a job is the will.
+pub const WILLS: &str = "mqtt/wills";
 /// The bytes that a received packet id is charged. An estimate of its row and index entry.
 pub const PACKET_BYTES: usize = 32;
 
@@ -96,7 +98,7 @@ pub enum Change {
     Detach {
         /// The seconds until the session expires. With 0, it is deleted at once.
         expiry_s: u32,
-        /// The delay of the will in seconds, and the will as text for [`Timer::Will`].
+        /// The delay of the will in seconds, and the will as text for [`WILLS`].
         will: Option<(u32, String)>,
     },
     /// Reverts [`Change::Detach`], after another server has taken this holder for dead.
@@ -121,6 +123,8 @@ pub struct Attach {
     pub expected: Option<Fence>,
     /// Whether that session is discarded.
     pub is_clean: bool,
+    /// Whether it is also discarded if its expiry is overdue.
+    pub may_expire: bool,
 }
 
 /// The result of [`attach`].
@@ -138,23 +142,6 @@ pub struct Attached {
     pub will: Option<String>,
 }
 
-/// What a job of the queue [`TIMERS`] stands for.
-#[derive(Debug)]
-pub enum Timer<'a> {
-    /// A session has expired. Call [`expire`].
-    Expiry(SessionId),
-    /// A delayed will is due.
-    Will(&'a str),
-}
-
-impl Timer<'_> {
-    /// Interprets a claimed job.
-    pub fn of(job: &queue::Job) -> Timer<'_> {
-        let session = job.key.as_deref().and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
-        session.map_or(Timer::Will(&job.metadata), Timer::Expiry)
-    }
-}
-
 /// Creates, resumes or discards a session for a new connection. Returns `None` if the stored one is not as expected.
 pub fn attach(sql: &mut dyn Sql, claim: &Attach) -> Result<Option<Attached>, Error> {
     let (version, new) = (feed::advance(sql, FEED)?, &claim.identity);
@@ -166,16 +153,17 @@ pub fn attach(sql: &mut dyn Sql, claim: &Attach) -> Result<Option<Attached>, Err
         return Ok(None);
     }
 
-    let is_over = claim.is_clean || row.map_or(Ok(true), |row| row.get(2))?;
-    let timers = queue::open(sql, TIMERS)?;
-    let will = queue::get(sql, timers, &will_key(&new.key))?;
-    queue::cancel(sql, timers, &will_key(&new.key))?;
+    let is_over = claim.is_clean
+        || row.map_or(Ok(true), |row| row.get(2).map(|is_due: bool| is_due && claim.may_expire))?;
+    let wills = queue::open(sql, WILLS)?;
+    let will = queue::get(sql, wills, &new.key)?;
+    queue::cancel(sql, wills, &new.key)?;
     let mut attached =
         Attached { will: will.filter(|_| is_over).map(|job| job.metadata), ..Attached::default() };
 
     let id = match found.filter(|_| !is_over) {
         Some(Fence { session, .. }) => {
-            queue::cancel(sql, timers, &expiry_key(session))?;
+            cancel_expiry(sql, session)?;
             let select = "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
                 WHERE session = $1 ORDER BY number";
             attached.subscriptions =
@@ -261,18 +249,18 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                     "UPDATE mqtt_session SET holder = $2, left_ms = NULL WHERE id = $1",
                     &[&id, holder],
                 )?;
-                let timers = queue::open(sql, TIMERS)?;
-                queue::cancel(sql, timers, &expiry_key(id))?;
+                cancel_expiry(sql, id)?;
             }
         }
     }
     Ok(true)
 }
 
-/// Deletes the session of a claimed [`Timer::Expiry`], unless its client has returned meanwhile.
-pub fn expire(sql: &mut dyn Sql, session: SessionId, lease: Lease) -> Result<(), Error> {
+/// Deletes the session of a claimed job of [`EXPIRIES`], unless its client has returned meanwhile.
+pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
     lock_hub(sql)?;
-    if queue::ack(sql, &[lease])? == [true] {
+    let session = job.key.as_deref().and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
+    if let ([true], Some(session)) = (&queue::ack(sql, &[job.lease])?[..], session) {
         delete(sql, session)?;
     }
     Ok(())
@@ -293,9 +281,14 @@ pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>
 /// Moves the end of a detached session's last connection, and its timers, to an earlier time.
 pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) -> Result<(), Error> {
     sql.execute("UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1", &[&session, &by_ms])?;
-    let (timers, keys) = (queue::open(sql, TIMERS)?, vec![expiry_key(session), will_key(key)]);
-    let update = "UPDATE job SET due_ms = due_ms - $3 WHERE queue = $1 AND key = ANY($2)";
-    sql.execute(update, &[&timers, &keys, &by_ms]).map(drop)
+    for (name, key) in [(EXPIRIES, &*expiry_key(session)), (WILLS, key)] {
+        let timers = queue::open(sql, name)?;
+        sql.execute(
+            "UPDATE job SET due_ms = due_ms - $3 WHERE queue = $1 AND key = $2",
+            &[&timers, &key, &by_ms],
+        )?;
+    }
+    Ok(())
 }
 
 /// The columns that [`with_subscriptions`] expects.
@@ -339,33 +332,28 @@ fn detach(
     let will_bytes = will.map_or(0, |(_, will)| will.len());
     let left_ms: i64 = sql.query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?.get(0)?;
 
-    let (expiry_key, will_key) = (expiry_key(id), will_key(key));
-    let after = |seconds: u32| Some(left_ms + 1000 * i64::from(seconds.min(expiry_s)));
-    let mut jobs = vec![NewJob { key: Some(&expiry_key), due_ms: after(expiry_s), ..NewJob::default() }];
-    if let Some((delay_s, will)) = will {
-        jobs.push(NewJob {
-            key: Some(&will_key),
-            due_ms: after(*delay_s),
-            metadata: will,
-            ..NewJob::default()
-        });
-    }
-    let timers = queue::open(sql, TIMERS)?;
-    queue::enqueue(sql, timers, &jobs)
+    let mut set_timer = |name, key, seconds: u32, metadata| {
+        let due_ms = Some(left_ms + 1000 * i64::from(seconds.min(expiry_s)));
+        let timers = queue::open(sql, name)?;
+        queue::enqueue(sql, timers, &[NewJob { key: Some(key), due_ms, metadata, ..NewJob::default() }])
+    };
+    let expiry_key = expiry_key(id);
+    set_timer(EXPIRIES, &expiry_key, expiry_s, "")?;
+    will.map_or(Ok(()), |(delay_s, will)| set_timer(WILLS, key, *delay_s, will))
 }
 
 /// Deletes a session with its queue. Its delayed will becomes due (MQTT 5.0, section 3.1.3.2.2).
 fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
     let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes";
     let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
-    let key = row.get(0)?;
+    let key: &str = row.get(0)?;
     session_queue::charge(sql, row.get(1)?, -row.get::<i64>(2)?)?;
     queue::delete(sql, id)?;
 
-    let timers = queue::open(sql, TIMERS)?;
-    queue::cancel(sql, timers, &expiry_key(id))?;
+    cancel_expiry(sql, id)?;
     let hasten = "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
-    sql.execute(hasten, &[&timers, &will_key(key)])?;
+    let wills = queue::open(sql, WILLS)?;
+    sql.execute(hasten, &[&wills, &key])?;
     version.log_deletions(sql, &[(key, version.now_ms)])?;
     Ok(true)
 }
@@ -419,6 +407,7 @@ fn expiry_key(session: SessionId) -> String {
     format!("expiry/{session}")
 }
 
-fn will_key(key: &str) -> String {
-    format!("will/{key}")
+fn cancel_expiry(sql: &mut dyn Sql, session: SessionId) -> Result<(), Error> {
+    let timers = queue::open(sql, EXPIRIES)?;
+    queue::cancel(sql, timers, &expiry_key(session)).map(drop)
 }

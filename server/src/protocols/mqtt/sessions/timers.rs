@@ -3,16 +3,16 @@
 use super::super::message::{self, Terms};
 use super::super::record::{PendingWill, Will};
 use super::{Mqtt, Runtime};
-use crate::engine::Hint;
+use crate::engine::{Engine, Hint};
 use crate::operations::{Caller, Receipt};
 use crate::rt;
-use futures::future::{join_all, FutureExt};
+use futures::future::join_all;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Now};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::Refusal;
 use hubbub_store::repository::queue::{Claim, Lease};
-use hubbub_store::repository::sessions::{self, Timer};
+use hubbub_store::repository::sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,43 +21,36 @@ const CLAIM: Claim = Claim { jobs: 128, bytes: 1 << 20, lease: Duration::from_se
 
 impl Mqtt {
     pub(super) fn start_timers(self: &Arc<Self>, runtime: &Runtime) {
-        let (this, engine, writer) = (self.clone(), runtime.engine.clone(), runtime.writer.clone());
-        rt::spawn(async move {
-            let consumer = engine.queue(sessions::TIMERS).consumer();
-            loop {
-                let jobs = consumer.claim(CLAIM).await;
-                // The links may be closed already, so these are left to another server.
-                if writer.hub.is_draining() {
-                    let _ = consumer.nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO).await;
-                    return;
-                }
-                let (mut batch, mut commits, mut dropped) = (Batch::new(Now::read()), Vec::new(), Vec::new());
-                for job in jobs {
-                    let lease = job.lease;
-                    match Timer::of(&job) {
-                        Timer::Expiry(id) => {
-                            let expired =
-                                engine.store.transact_relaxed(move |sql| sessions::expire(sql, id, lease));
-                            commits.push(expired.map(drop).boxed());
-                        }
-                        Timer::Will(text) => {
-                            let will = serde_json::from_str(text).ok();
-                            match will.and_then(|will| this.publish_will(will, Some(lease), &mut batch)) {
-                                Some(receipt) => commits.push(receipt.map(drop).boxed()),
-                                None => dropped.push(lease),
-                            }
-                        }
-                    }
-                    writer.pace(&mut batch).await;
-                }
-                writer.finish(batch).await;
+        rt::spawn(expire_sessions(runtime.engine.clone()));
+        rt::spawn(self.clone().publish_delayed_wills());
+    }
 
-                // A timer whose commit fails is claimed again when its lease expires.
-                join_all(commits).await;
-                let _ = consumer.ack(dropped).await;
-                engine.hints.announce(Hint::Sessions);
+    async fn publish_delayed_wills(self: Arc<Self>) {
+        let Runtime { engine, writer, .. } = self.runtime();
+        let consumer = engine.queue(sessions::WILLS).consumer();
+        loop {
+            let jobs = consumer.claim(CLAIM).await;
+            // The links may be closed already, so these are left to another server.
+            if writer.hub.is_draining() {
+                let _ = consumer.nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO).await;
+                return;
             }
-        });
+
+            let (mut batch, mut receipts, mut dropped) = (Batch::new(Now::read()), Vec::new(), Vec::new());
+            for job in jobs {
+                let will = serde_json::from_str(&job.metadata).ok();
+                match will.and_then(|will| self.publish_will(will, Some(job.lease), &mut batch)) {
+                    Some(receipt) => receipts.push(receipt),
+                    None => dropped.push(job.lease),
+                }
+                writer.pace(&mut batch).await;
+            }
+            writer.finish(batch).await;
+
+            // A timer whose commit fails is claimed again when its lease expires.
+            join_all(receipts).await;
+            let _ = consumer.ack(dropped).await;
+        }
     }
 
     /// Publishes a will, and completes its timer. Returns `None` if its client may no longer publish it.
@@ -88,5 +81,68 @@ impl Mqtt {
             self.retained.set(owner, &channel, draft, None);
         }
         Some(receipt)
+    }
+}
+
+async fn expire_sessions(engine: Engine) {
+    let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
+    loop {
+        let jobs = consumer.claim(CLAIM).await;
+        let expire = engine
+            .store
+            .transact_relaxed(move |sql| jobs.iter().try_for_each(|job| sessions::expire(sql, job)));
+        // After a failure, the timers are claimed again when their leases expire.
+        if expire.await.is_ok() {
+            engine.hints.announce(Hint::Sessions);
+            // The delayed will of a deleted session is due.
+            engine.hints.notify_local(&Hint::NamedQueue(sessions::WILLS.to_owned()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::engine::{self, Claimed};
+    use crate::net::writer::Writer;
+    use crate::store::Store;
+    use hubbub_hub::Hub;
+    use hubbub_store::repository::sessions::{Attach, Change, Identity};
+    use hubbub_store::Sqlite;
+
+    #[test]
+    fn a_clock_jump_pauses_the_expiry_of_sessions_but_not_their_wills() {
+        let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
+        let store =
+            Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
+        rt::spawn(engine::run_completions(store.clone(), Writer::start(hub)));
+        let engine = Engine { store: store.clone(), hints: Arc::default() };
+        let identity = Identity { key: "app".into(), expiry_s: 60, ..Identity::default() };
+        let first = Attach { identity, expected: None, is_clean: false, may_expire: false };
+        let again = first.clone();
+
+        rt::run(async move {
+            let overdue = store.transact(move |sql| {
+                let fence = sessions::attach(sql, &first)?.unwrap().fence.unwrap();
+                sessions::apply(
+                    sql,
+                    fence,
+                    &[Change::Detach { expiry_s: 60, will: Some((1, "{}".into())) }],
+                )?;
+                sessions::backdate(sql, fence.session, "app", 86_400_000).map(|()| fence)
+            });
+            let again = Attach { expected: Some(overdue.await.unwrap()), ..again };
+            store.simulate_clock_jump();
+
+            let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), Claimed::Jobs(_));
+            let expiries = engine.queue(sessions::EXPIRIES);
+            assert!(!is_due(expiries.expiry_consumer().try_claim(CLAIM).await));
+            assert!(is_due(expiries.consumer().try_claim(CLAIM).await));
+            assert!(is_due(engine.queue(sessions::WILLS).consumer().try_claim(CLAIM).await));
+            assert!(
+                store.transact(move |sql| sessions::attach(sql, &again)).await.unwrap().unwrap().is_resumed
+            );
+        });
     }
 }
