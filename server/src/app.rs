@@ -107,7 +107,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     }
     rt::spawn(enforce(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
-        rt::spawn(server.acl.clone().follow(engine.clone()));
+        server.acl.start(engine, &writer);
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }
     let groups = GroupTasks::start(&server, &writer).await.context("cannot load the consumer groups")?;
@@ -439,15 +439,14 @@ async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Re-authorizes connected clients after ACL changes and token expiry, and reports that to linked servers.
+/// Re-authorizes connected clients after ACL changes and token expiry.
 async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
     // The first round always enforces: a crash may have come between a revocation and its cleanup.
-    let (mut stamp, mut next_end, mut reported) = (None, None, None);
+    let (mut stamp, mut next_end) = (None, None);
     loop {
         let changed = server.access.changed.listen();
         let mut batch = Batch::new(Now::read());
         let awaiting = Arc::new(server.acl.take_awaiting());
-        let version = server.access.records().version();
         let now_ms = batch.now.unix_ms;
         let has_ended = next_end.is_some_and(|at_ms| at_ms <= now_ms);
         next_end = server.access.records().next_expiry(now_ms);
@@ -460,9 +459,6 @@ async fn enforce(server: Arc<Server>, writer: Arc<Writer>) {
             }
         }
         drop(awaiting);
-        if reported.replace(version) != Some(version) {
-            server.cluster.peers.send_acl_version(version.number, &mut batch);
-        }
         writer.finish(batch).await;
         let left = next_end.map_or(LOOK_AT_CLOCK, |at_ms| {
             Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())

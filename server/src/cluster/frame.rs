@@ -136,8 +136,6 @@ pub enum Control {
     Committed(Vec<(String, End)>),
     /// The sender has changed something in the database.
     Changed(Vec<Hint>),
-    /// The sender has loaded this version of the ACLs, and re-authorized its clients.
-    AclEnforced(i64),
     /// Where clients reach the sender with NATS.
     NatsAddr(SocketAddr),
     /// A message between the adapters of a client protocol: its topic, and its body as JSON.

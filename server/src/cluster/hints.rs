@@ -16,8 +16,6 @@ pub enum Hint {
     Queue(QueueId),
     /// The queue with this name has new or released jobs.
     NamedQueue(String),
-    /// Accounts, tokens, rules, bans or the server welcome have changed.
-    Acl,
     /// The account with this name has a new offline message.
     Inbox(String),
     /// A consumer group was created or deleted, or has a new owner.

@@ -17,7 +17,7 @@ use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Set in the key of every peer, so that keys of peers and clients never collide.
@@ -50,8 +50,6 @@ pub struct Peer {
     pub unconfirmed: Mutex<BTreeMap<u64, (Arc<Client>, u64)>>,
     /// When something last arrived from it, in milliseconds of this server's clock.
     pub heard_ms: AtomicU64,
-    /// The latest version of the ACLs that it has reported as enforced.
-    pub acl_version: AtomicI64,
     /// Copies of its tables.
     pub copies: Mutex<Copies>,
     /// Whether the link is in use. Held while a frame from the link is handled, so that nothing is added
@@ -102,7 +100,6 @@ impl Peer {
             rtt_us: AtomicU32::new(u32::MAX),
             unconfirmed: Mutex::default(),
             heard_ms: AtomicU64::new(0),
-            acl_version: AtomicI64::new(0),
             copies: Mutex::default(),
             in_use: Mutex::new(false),
             snapshot: Mutex::default(),

@@ -56,8 +56,6 @@ pub struct Peers {
     cut_off: Mutex<HashSet<Uuid>>,
     /// Notified when a server has been linked, and when others have come or gone.
     pub changed: Event,
-    /// Notified when a server has reported its [`Peer::acl_version`].
-    pub acl_enforced: Event,
     /// The hints of this server and of linked ones.
     pub hints: Arc<Hints>,
     /// Where clients reach this server with NATS. Set it before the first link.
@@ -89,7 +87,6 @@ impl Peers {
             directory: Mutex::default(),
             cut_off: Mutex::default(),
             changed: Event::new(),
-            acl_enforced: Event::new(),
             hints: Arc::default(),
             nats_addr: OnceLock::new(),
             protocol_handlers: RwLock::default(),
@@ -321,13 +318,6 @@ impl Peers {
         }
     }
 
-    /// Reports to all peers that this server enforces a version of the ACLs.
-    pub fn send_acl_version(&self, version: i64, batch: &mut Batch) {
-        if self.any() {
-            self.send_all(&Control::AclEnforced(version), batch);
-        }
-    }
-
     /// Tells all peers how far the channels are to which something was committed here.
     pub fn tell_committed(&self, hub: &Hub, batch: &mut Batch) {
         let news = hub.channels.order.take_news();
@@ -397,10 +387,6 @@ impl Peers {
             }
             Frame::Control(Control::Changed(hints)) => {
                 hints.iter().for_each(|hint| self.hints.notify_local(hint))
-            }
-            Frame::Control(Control::AclEnforced(version)) => {
-                peer.acl_version.store(version, Ordering::Release);
-                self.acl_enforced.notify(usize::MAX);
             }
             Frame::Control(Control::NatsAddr(addr)) => {
                 let _ = peer.nats_addr.set(addr);

@@ -1,21 +1,19 @@
 //! Commits changes to access control, and keeps this server's cache in step with the database.
 
-use super::{Engine, POLL_INTERVAL};
+use super::{Barrier, Engine, POLL_INTERVAL};
 use crate::access::records::Changes;
 use crate::access::Access;
-use crate::cluster::hints::Hint;
 use crate::cluster::ServerManager;
+use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::acl;
 use futures::channel::oneshot;
-use futures::future::select;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long a change waits for the earlier changes of this server. A guess: the database is down after that.
@@ -28,10 +26,12 @@ const USE_INTERVAL_MS: i64 = 60_000;
 /// Connects a server's [`Access`] with the database.
 pub struct AclSync {
     cluster: Arc<ServerManager>,
-    /// Held while the cache is updated, and from the start of a change until the cache has it.
-    update: rt::Mutex<()>,
+    /// Held while the cache is updated, and from the start of a change until the cache has it. True while reads fail.
+    update: rt::Mutex<bool>,
     /// The changes that wait until connected clients are re-authorized.
     awaiting_enforcement: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Makes the linked servers update their caches and re-authorize their clients.
+    barrier: OnceLock<Arc<Barrier>>,
     uses: Mutex<TokenUses>,
 }
 
@@ -43,12 +43,13 @@ struct TokenUses {
 }
 
 impl AclSync {
-    /// Creates it for the cache of `cluster`. [`AclSync::follow`] starts the updates.
+    /// Creates it for the cache of `cluster`. [`AclSync::start`] starts the updates.
     pub fn new(cluster: Arc<ServerManager>) -> AclSync {
         AclSync {
             cluster,
-            update: rt::Mutex::new(()),
+            update: rt::Mutex::new(false),
             awaiting_enforcement: Mutex::default(),
+            barrier: OnceLock::new(),
             uses: Mutex::default(),
         }
     }
@@ -90,10 +91,8 @@ impl AclSync {
         self.cluster.access.apply(version, changes);
         drop(guard);
 
-        engine.hints.announce(Hint::Acl);
-        self.enforced_here().await;
-        let timeout = self.cluster.peer_timeout.min(SYNC_TIMEOUT);
-        rt::before(Instant::now() + timeout, self.enforced_by_peers(version.number)).await;
+        let barrier = self.barrier.get().expect("a server with an engine has started it");
+        futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.enforced_here());
         Ok(())
     }
 
@@ -102,31 +101,24 @@ impl AclSync {
     /// # Errors
     /// `storage`.
     pub async fn refresh(&self, engine: &Engine) -> Result<(), Refusal> {
-        let _guard = self.update.lock().await;
+        let mut is_failing = self.update.lock().await;
         let access = self.cluster.access.clone();
-        engine.store.query(Tenant::default().id, move |sql| acl::refresh(sql, &access).map(drop)).await
+        let refreshed = engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access)));
+        let error = refreshed.await?.err();
+        if let Some(error) = error.as_ref().filter(|_| !*is_failing) {
+            log::warn!("cannot read accounts and rules, so the cached ones stay in force: {error}");
+        }
+        *is_failing = error.is_some();
+        error.map_or(Ok(()), |_| Err(Refusal::new(Code::Storage, "cannot read accounts and rules")))
     }
 
-    /// Updates the cache after each hint and poll, and saves the use of tokens. Never returns.
-    pub async fn follow(self: Arc<Self>, engine: Engine) {
-        let hints = engine.hints.subscribe(|hint| *hint == Hint::Acl);
-        let mut is_failing = false;
-        loop {
-            let next_poll = Instant::now() + POLL_INTERVAL;
-            let guard = self.update.lock().await;
-            let access = self.cluster.access.clone();
-            let refreshed =
-                engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access))).await;
-            drop(guard);
-
-            let error = refreshed.ok().and_then(Result::err);
-            if let Some(error) = error.as_ref().filter(|_| !is_failing) {
-                log::warn!("cannot read accounts and rules, so the cached ones stay in force: {error}");
-            }
-            is_failing = error.is_some();
-            self.save_uses(&engine);
-            rt::before(next_poll, hints.next()).await;
-        }
+    /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
+    /// the first link and the first [`AclSync::commit`].
+    pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
+        rt::spawn(self.clone().poll(engine.clone()));
+        let (this, engine) = (self.clone(), engine.clone());
+        let step = move || this.clone().apply_remote(engine.clone());
+        self.barrier.get_or_init(|| Barrier::start("acl", &self.cluster, writer, step));
     }
 
     /// Takes the changes that wait for re-authorization. Dropping the result lets them continue.
@@ -173,14 +165,21 @@ impl AclSync {
         let _ = receiver.await;
     }
 
-    async fn enforced_by_peers(&self, version: i64) {
-        let peers = &self.cluster.peers;
+    async fn apply_remote(self: Arc<Self>, engine: Engine) {
+        match self.refresh(&engine).await {
+            Ok(()) => self.enforced_here().await,
+            // The change is not confirmed early, because the next poll may still apply it in time.
+            Err(_) => rt::sleep(SYNC_TIMEOUT).await,
+        }
+    }
+
+    /// Updates the cache and saves the use of tokens. Never returns.
+    async fn poll(self: Arc<Self>, engine: Engine) {
         loop {
-            let progress = select(peers.acl_enforced.listen(), peers.changed.listen());
-            if peers.all().iter().all(|peer| peer.acl_version.load(Ordering::Acquire) >= version) {
-                return;
-            }
-            progress.await;
+            let next_poll = Instant::now() + POLL_INTERVAL;
+            let _ = self.refresh(&engine).await;
+            self.save_uses(&engine);
+            rt::sleep(next_poll.saturating_duration_since(Instant::now())).await;
         }
     }
 }

@@ -3,6 +3,7 @@
 mod acl;
 pub mod attachments;
 mod backfill;
+mod barrier;
 mod group_job;
 mod inbox;
 mod queue;
@@ -11,6 +12,7 @@ mod timer;
 
 pub use crate::cluster::hints::Hint;
 pub use acl::AclSync;
+pub use barrier::Barrier;
 pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;
 pub use queue::{Claimed, Consumer, Queue};

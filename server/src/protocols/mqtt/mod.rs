@@ -3,7 +3,6 @@
 //! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`].
 //! [`sessions`] stores those that outlive their connection. Messages with QoS 0 are encoded once for all subscribers.
 
-mod barrier;
 mod buffer;
 mod connect;
 mod connection;

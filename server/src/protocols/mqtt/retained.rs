@@ -3,10 +3,9 @@
 //! Updates take effect in the cache at once. One task saves them, coalesced by channel, and reads what other servers have
 //! changed. Without a store, the cache is all there is.
 
-use super::barrier::Barrier;
 use super::message::Terms;
 use super::quota::{self, Usage};
-use crate::engine::{Hint, POLL_INTERVAL};
+use crate::engine::{Barrier, Hint, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
@@ -157,7 +156,9 @@ impl RetainedStore {
         task.refresh().await?;
 
         let this = self.clone();
-        let _ = self.barrier.set(Barrier::start("mqtt-retained", &self.server, writer, move || this.flush()));
+        let _ = self
+            .barrier
+            .set(Barrier::start("mqtt-retained", &self.server.cluster, writer, move || this.flush()));
         rt::spawn(task.run());
         Ok(())
     }

@@ -9,7 +9,6 @@ mod dispatch;
 mod sync;
 mod timers;
 
-use super::barrier::Barrier;
 use super::buffer::{Buffer, Write};
 use super::filter::Filter;
 use super::index::{Index, Stored, SESSION_BYTES};
@@ -18,7 +17,7 @@ use super::quota;
 use super::record::{self, Key, PendingWill, Will};
 use super::retained::RetainedStore;
 use super::session::{Link, Session, State, STORED};
-use crate::engine::{Engine, Hint};
+use crate::engine::{Barrier, Engine, Hint};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use hubbub_hub::quota::{exceeded, Tenant, Tier};
@@ -120,7 +119,7 @@ impl Mqtt {
         self.runtime.get_or_init(|| Runtime {
             engine: Engine { store, hints: self.server.cluster.peers.hints.clone() },
             writer: writer.clone(),
-            barrier: Barrier::start("mqtt-sessions", &self.server, writer, move || buffer.sync()),
+            barrier: Barrier::start("mqtt-sessions", &self.server.cluster, writer, move || buffer.sync()),
         });
         self.start_sync().await?;
         self.start_dispatch();

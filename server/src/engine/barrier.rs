@@ -1,7 +1,7 @@
 //! A barrier across the linked servers: each completes a step, such as flushing its write-behind buffer, and confirms it.
 
+use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
-use crate::operations::Server;
 use crate::rt;
 use futures::future::{select, Either};
 use hubbub_hub::{Batch, Now};
@@ -23,7 +23,7 @@ enum Signal {
 /// Both sides of one kind of barrier.
 pub struct Barrier {
     topic: &'static str,
-    server: Arc<Server>,
+    cluster: Arc<ServerManager>,
     writer: Arc<Writer>,
     next: AtomicU64,
     /// Receives the origins of the servers that have confirmed, by request.
@@ -34,19 +34,19 @@ impl Barrier {
     /// Starts to serve the requests of other servers. `step` is called for each, and awaited before it is confirmed.
     pub fn start<F: Future + Send + 'static>(
         topic: &'static str,
-        server: &Arc<Server>,
+        cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,
         step: impl Fn() -> F + Send + Sync + 'static,
     ) -> Arc<Barrier> {
         let barrier = Arc::new(Barrier {
             topic,
-            server: server.clone(),
+            cluster: cluster.clone(),
             writer: writer.clone(),
             next: AtomicU64::new(0),
             waiting: Mutex::default(),
         });
         let this = barrier.clone();
-        server.cluster.peers.on_protocol_message(topic, move |from, signal, _| match signal {
+        cluster.peers.on_protocol_message(topic, move |from, signal, _| match signal {
             Signal::Request(id) => {
                 let (this, from, step) = (this.clone(), from.clone(), step());
                 rt::spawn(async move {
@@ -65,7 +65,7 @@ impl Barrier {
 
     /// Waits until every linked server has completed the step or lost its link, but no longer than `timeout`.
     pub async fn wait(&self, timeout: Duration) {
-        let peers = &self.server.cluster.peers;
+        let peers = &self.cluster.peers;
         let mut missing = peers.origins();
         if missing.is_empty() {
             return;
@@ -93,7 +93,7 @@ impl Barrier {
     fn send(&self, to: &[Arc<str>], signal: &Signal) {
         let mut batch = Batch::new(Now::read());
         for origin in to {
-            self.server.cluster.peers.send_protocol_message(origin, self.topic, signal, &mut batch);
+            self.cluster.peers.send_protocol_message(origin, self.topic, signal, &mut batch);
         }
         let _ = self.writer.hand_over(batch);
     }
