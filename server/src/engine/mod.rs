@@ -6,6 +6,7 @@ mod backfill;
 mod barrier;
 mod group_job;
 mod inbox;
+mod poller;
 mod queue;
 pub mod schedules;
 mod timer;
@@ -15,6 +16,7 @@ pub use acl::AclSync;
 pub use barrier::Barrier;
 pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;
+pub use poller::{Poller, Refresh};
 pub use queue::{Claimed, Consumer, Queue};
 pub use timer::Timer;
 

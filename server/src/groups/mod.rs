@@ -4,13 +4,13 @@
 mod dispatcher;
 
 use crate::cluster::hints::Hint;
-use crate::engine::{Claimed, Consumer, Engine, POLL_INTERVAL};
+use crate::engine::{Claimed, Consumer, Engine, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::{group_definition, Result, Server};
 use crate::rt;
 use dispatcher::{Dispatcher, LEASE, RENEWAL};
 use futures::channel::oneshot;
-use futures::future::join_all;
+use futures::future::{join_all, pending};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Now};
@@ -126,7 +126,7 @@ impl Context {
     /// Polls the database, in place of lost hints and for expired leases. Stores when groups were last used.
     async fn watch(self, wake_maintenance: async_channel::Sender<()>) {
         let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
-        let changes = hints.subscribe(|hint| *hint == Hint::Groups);
+        let mut poller = Poller::new(&self.engine, Hint::Groups);
         let mut touched = HashMap::<GroupId, Instant>::new();
         loop {
             let active: Vec<_> = cache.member_counts().into_iter().map(|(group, _)| group).collect();
@@ -154,7 +154,7 @@ impl Context {
                 touched.extend(used.iter().map(|group| (*group, Instant::now())));
                 drop(store.transact_relaxed(move |sql| groups::touch(sql, &used)));
             }
-            rt::before(Instant::now() + POLL_INTERVAL, changes.next()).await;
+            poller.wait(None, pending::<()>()).await;
         }
     }
 

@@ -5,14 +5,13 @@
 
 use super::message::Terms;
 use super::quota::{self, Usage};
-use crate::engine::{Barrier, Hint, POLL_INTERVAL};
+use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use crate::translate::Draft;
 use event_listener::Event;
 use futures::channel::oneshot;
-use futures::future::{select, Either};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Now, PendingCommand};
 use hubbub_shared::names::is_hubs_own;
@@ -22,7 +21,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::Future;
 use std::ops::Bound;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -148,11 +146,9 @@ impl RetainedStore {
     }
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
-    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), Refusal> {
-        if self.server.store.is_none() {
-            return Ok(());
-        }
-        let mut task = Task { cache: self.clone(), version: 0, saved_ms: 0, has_expired: false };
+    pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), Refusal> {
+        let mut task =
+            Task { cache: self.clone(), engine: engine.clone(), version: 0, saved_ms: 0, has_expired: false };
         task.refresh().await?;
 
         let this = self.clone();
@@ -254,6 +250,7 @@ impl RetainedStore {
 /// Keeps the cache and the database consistent. Saves and refreshes never overlap.
 struct Task {
     cache: Arc<RetainedStore>,
+    engine: Engine,
     /// The version of the table that the cache reflects.
     version: i64,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
@@ -265,8 +262,7 @@ struct Task {
 impl Task {
     async fn run(mut self) {
         let cache = self.cache.clone();
-        let hints = cache.server.cluster.peers.hints.subscribe(|hint| *hint == Hint::Retained);
-        let mut refresh_at = Instant::now() + POLL_INTERVAL;
+        let (mut poller, mut is_stale) = (Poller::new(&self.engine, Hint::Retained), false);
         loop {
             let (woken, now) = (cache.wake.listen(), Now::read());
             self.expire(now);
@@ -280,17 +276,14 @@ impl Task {
             if is_due {
                 self.save().await;
             }
-            if !waiters.is_empty() || refresh_at <= now.instant {
+            if !waiters.is_empty() || is_stale {
                 let refreshed = self.refresh().await;
                 cache.state.lock().cannot_read = refreshed.is_err();
-                refresh_at = Instant::now() + POLL_INTERVAL;
             }
             drop(waiters);
 
-            let deadline = cache.state.lock().save_at.map_or(refresh_at, |at| at.min(refresh_at));
-            if let Some(Either::Left(_)) = rt::before(deadline, select(pin!(hints.next()), woken)).await {
-                refresh_at = now.instant;
-            }
+            let save_at = cache.state.lock().save_at;
+            is_stale = poller.wait(save_at, woken).await.is_some();
         }
     }
 
@@ -307,8 +300,7 @@ impl Task {
 
     /// Commits the buffered updates. After a failure they stay buffered, and their publishers are refused.
     async fn save(&mut self) {
-        let cache = self.cache.clone();
-        let Some(store) = &cache.server.store else { return };
+        let (cache, store) = (&self.cache, &self.engine.store);
         let (updates, holds) = {
             let state = &mut *cache.state.lock();
             (state.save_at, state.is_saving) = (None, true);
@@ -347,7 +339,7 @@ impl Task {
                 }
                 self.saved_ms = saved.now_ms;
                 self.has_expired &= !has_expired;
-                cache.server.cluster.peers.hints.announce(Hint::Retained);
+                self.engine.hints.announce(Hint::Retained);
             }
             Err(refusal) => {
                 for (channel, _, at) in updates.iter() {
@@ -361,9 +353,8 @@ impl Task {
 
     /// Applies the rows that have changed since the last call.
     async fn refresh(&mut self) -> Result<(), Refusal> {
-        let Some(store) = &self.cache.server.store else { return Ok(()) };
         let since = self.version;
-        let changes = store.query(Tenant::default().id, move |sql| {
+        let changes = self.engine.store.query(Tenant::default().id, move |sql| {
             let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), Message::from_row(row));
             Ok(retained::changes(sql, since)?.map(convert))
         });

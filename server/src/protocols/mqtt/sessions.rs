@@ -113,11 +113,12 @@ impl Mqtt {
     /// `storage` if the database cannot be read.
     pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), Refusal> {
         let Some(store) = self.server.store.clone() else { return Ok(()) };
-        self.retained.start(writer).await?;
+        let engine = Engine { store, hints: self.server.cluster.peers.hints.clone() };
+        self.retained.start(&engine, writer).await?;
 
         let buffer = self.buffer.clone();
         self.runtime.get_or_init(|| Runtime {
-            engine: Engine { store, hints: self.server.cluster.peers.hints.clone() },
+            engine,
             writer: writer.clone(),
             barrier: Barrier::start("mqtt-sessions", &self.server.cluster, writer, move || buffer.sync()),
         });

@@ -9,9 +9,9 @@ use super::super::session::STORED;
 use super::super::write::Wire;
 use super::commit::{commit, Outcome};
 use super::{read_queue, Mqtt};
-use crate::engine::{Hint, POLL_INTERVAL};
+use crate::engine::{Hint, Poller, Refresh, POLL_INTERVAL};
 use crate::rt;
-use futures::future::{select, Either};
+use futures::future::select;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Farewell, Login, Now, PendingCommand, Principal};
 use hubbub_shared::names::ClientName;
@@ -21,7 +21,6 @@ use hubbub_store::repository::sessions::{self, Change};
 use hubbub_store::Transaction;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -71,8 +70,7 @@ impl Task {
     async fn run(mut self) {
         let mqtt = self.mqtt.clone();
         let (buffer, runtime) = (&mqtt.buffer, mqtt.runtime());
-        let hints = runtime.engine.hints.subscribe(|hint| *hint == Hint::Sessions);
-        let mut poll_at = Instant::now();
+        let (mut poller, mut refresh) = (Poller::new(&runtime.engine, Hint::Sessions), Some(Refresh::Poll));
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
             let (waiters, now) = (buffer.take_waiters(), Instant::now());
@@ -85,7 +83,7 @@ impl Task {
             }
             self.commit_buffer(is_awaited).await;
 
-            if self.is_stale || is_awaited || poll_at <= now {
+            if self.is_stale || is_awaited || refresh.is_some() {
                 self.is_stale = false;
                 let _ = self.refresh().await;
             }
@@ -97,17 +95,12 @@ impl Task {
             self.confirm_subscriptions();
 
             self.check_principals().await;
-            if poll_at <= now {
+            if refresh == Some(Refresh::Poll) {
                 self.detach_orphans();
-                poll_at = Instant::now() + POLL_INTERVAL;
             }
 
-            let deadline = buffer.deadline().map_or(poll_at, |at| at.min(poll_at));
-            if !self.is_stale {
-                let hinted = pin!(hints.next());
-                let woken = rt::before(deadline, select(hinted, woken)).await;
-                self.is_stale = matches!(woken, Some(Either::Left(_)));
-            }
+            let deadline = if self.is_stale { Some(now) } else { buffer.deadline() };
+            refresh = poller.wait(deadline, woken).await;
         }
     }
 
