@@ -1,7 +1,8 @@
 //! Commands about channels: which exist, who is subscribed, what was published.
 
 use super::context::{
-    done, gather, moment, no_such_channel, short_text, when_known, Asker, Call, Caller, Outcome, Result,
+    done, gather, in_parts, moment, no_such_channel, short_text, when_known, Asker, Call, Caller, Outcome,
+    Result,
 };
 use super::durable::when_kept;
 use super::groups::{self, terms};
@@ -336,7 +337,7 @@ fn join(
 ) -> Result<Outcome> {
     let before = asker.caller.client()?.subscriptions();
     let mut done = 0;
-    let mut work = move |mut asker: Asker<'_>| {
+    in_parts(asker, move |mut asker| {
         let Asker { server, caller, batch, .. } = &mut asker;
         let client = caller.client().ok()?;
         for part in patterns[done..].chunks(PART) {
@@ -357,8 +358,7 @@ fn join(
         }
         let reply = subscribed(patterns.iter(), client, server, batch);
         Some(when_known(asker, reply))
-    };
-    work(asker).unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(work))))
+    })
 }
 
 /// The refusal for a `seq` in `since`, where messages of all servers are wanted.

@@ -267,7 +267,8 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     });
     let collect = move |mut from: Answers<'_>| sent(here, &mut from, &client);
     let Some((account, raw, once)) = fallback else { return ask(call.asker(), &question, there, collect) };
-    ask_then(call.asker(), &question, there, collect, move |asker, sent| match sent {
+    let within = question.deadline(call.server.cluster.peer_timeout);
+    ask_then(call.asker(), &question, there, within, collect, move |asker, sent| match sent {
         // The account's connections on other servers have gone, or none of them receives direct messages.
         Err(refusal) if matches!(refusal.code, Code::NotAllowed | Code::NoSuchClient) => offline::store(
             asker,

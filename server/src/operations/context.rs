@@ -2,18 +2,18 @@
 //! servers.
 
 use super::passwords::Passwords;
+use super::slow::ClientTask;
 use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, Engine, Inboxes};
-use crate::rt;
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
-use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, PendingCommand, Principal};
+use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::duration;
@@ -267,6 +267,12 @@ impl<'a> Call<'a> {
     }
 }
 
+impl<'a> From<Call<'a>> for Asker<'a> {
+    fn from(call: Call<'a>) -> Asker<'a> {
+        call.asker()
+    }
+}
+
 /// Who gets the reply to a command, and what is needed to make it.
 pub struct Asker<'a> {
     /// The server.
@@ -301,11 +307,11 @@ pub fn done(said: impl Into<String>) -> Result<Outcome> {
 }
 
 /// Runs a command that may take longer than a batch.
-pub fn in_parts(
-    call: Call<'_>,
+pub fn in_parts<'a>(
+    asker: impl Into<Asker<'a>>,
     mut work: impl FnMut(Asker<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    work(call.asker()).unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(work))))
+    work(asker.into()).unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(work))))
 }
 
 /// Runs `future` as a task, and completes the command by calling `finish` with its output.
@@ -317,22 +323,22 @@ pub fn later<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
     finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let pending = PendingCommand::new(asker.caller.client()?);
-    let output = Arc::new(Mutex::new(None));
-    let slot = output.clone();
-    rt::spawn(async move {
-        let value = future.await;
-        *slot.lock() = Some(value);
-        drop(pending);
-    });
+    let task = ClientTask::detached(asker.caller.client()?, future);
+    Ok(resume(move || task.take(), finish))
+}
 
+/// Suspends a command until `take` returns a value, and completes it with `finish`.
+fn resume<T>(
+    take: impl Fn() -> Option<T> + Send + Sync + 'static,
+    finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Outcome {
     let mut finish = Some(finish);
-    Ok(Outcome::Unfinished(Box::new(move |asker| {
-        let value = output.lock().take()?;
+    Outcome::Unfinished(Box::new(move |asker| {
+        let value = take()?;
         // A draining server waits for this counter to change.
         asker.server.hub.counters.replies.add(1);
         Some(finish.take()?(asker, value))
-    })))
+    }))
 }
 
 /// Asks linked servers, and builds the reply from their answers. If there are none, it replies at once.
@@ -356,33 +362,25 @@ pub fn ask(
     reply_later(asker, &text, to, within, finish)
 }
 
-/// Like [`ask`], for a command that may have more to do: `finish` receives the output of `collect`. The caller's next
-/// command waits.
+/// Like [`ask`], for a command that may have more to do: `finish` receives what `collect` makes of the answers that
+/// arrive `within` a time. The caller's next command waits.
 pub fn ask_then<T: Send + 'static>(
     asker: Asker<'_>,
     question: &Question,
     to: Asked,
+    within: Duration,
     collect: impl FnOnce(Answers<'_>) -> T + Send + 'static,
     finish: impl FnOnce(Asker<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let Asker { server, caller, id, batch } = asker;
-    let within = question.deadline(server.cluster.peer_timeout);
-    let question = &serde_json::to_string(question).expect("a question serializes to JSON");
-    let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
+    let question = serde_json::to_string(question).expect("a question serializes to JSON");
     let output = Arc::new(Mutex::new(None));
     let slot = output.clone();
-    let collect = Box::new(move |answers: Answers<'_>| {
+    send_question(asker, &question, to, within, move |answers| {
         let value = collect(answers);
         *slot.lock() = Some(value);
         Ok(Finished::GoesOn)
-    });
-    server.services.ask(&server.hub, NewQuestion { question, to, within, reply_to, finish: collect }, batch);
-
-    let mut finish = Some(finish);
-    Ok(Outcome::Unfinished(Box::new(move |asker| {
-        let value = output.lock().take()?;
-        Some(finish.take()?(asker, value))
-    })))
+    })?;
+    Ok(resume(move || output.lock().take(), finish))
 }
 
 /// Asks this server's disk alone, and builds the reply from its answer. Call it only if there is a database.
@@ -402,13 +400,22 @@ fn reply_later(
     within: Duration,
     finish: impl FnOnce(Answers<'_>) -> Result<Reply> + Send + 'static,
 ) -> Result<Outcome> {
-    let Asker { server, caller, id, batch } = asker;
-    let client = caller.client()?;
-    let reply_to = ReplyTo::Client(client.clone(), id.map(Into::into));
-    let finish = Box::new(|answers: Answers<'_>| finish(answers).map(Finished::Reply));
-    let new = NewQuestion { question, to, within, reply_to, finish };
-    server.services.ask(&server.hub, new, batch);
+    send_question(asker, question, to, within, |answers| finish(answers).map(Finished::Reply))?;
     Ok(Outcome::Later)
+}
+
+fn send_question(
+    asker: Asker<'_>,
+    question: &str,
+    to: Asked,
+    within: Duration,
+    finish: impl FnOnce(Answers<'_>) -> Result<Finished> + Send + 'static,
+) -> Result<()> {
+    let Asker { server, caller, id, batch } = asker;
+    let (reply_to, finish) =
+        (ReplyTo::Client(caller.client()?.clone(), id.map(Into::into)), Box::new(finish));
+    server.services.ask(&server.hub, NewQuestion { question, to, within, reply_to, finish }, batch);
+    Ok(())
 }
 
 /// Merges this server's list with those of all others, if it `is_about_all`, and with what the disk has. If no server

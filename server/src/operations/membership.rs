@@ -1,11 +1,11 @@
 //! Creates the consumer groups that a `subscribe … ack=on` names, before its caller joins them.
 
-use super::context::{later, Asker, Outcome, Result};
+use super::context::{ask_then, later, Asker, Outcome, Result};
 use crate::cluster::hints::Hint;
 use crate::cluster::questions::Question;
 use crate::engine::{Engine, POLL_INTERVAL};
 use crate::rt;
-use crate::services::{Answers, Finished, NewQuestion, ReplyTo};
+use crate::services::Answers;
 use hubbub_hub::groups::{GroupDefinition, Key};
 use hubbub_hub::{Now, Principal};
 use hubbub_shared::limits::{MAX_QUEUES, MAX_QUEUES_PER_ACCOUNT};
@@ -13,7 +13,6 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::groups::{self, Backfill, Group};
 use hubbub_store::{repository, Error, Sql};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The time after which every server that reaches the database has loaded a new group.
@@ -108,38 +107,27 @@ impl Opening {
     /// Sends recently created groups to the linked servers, so that no later publish misses them. If a server does not
     /// confirm, waits until it has polled the database.
     fn propagate(self, asker: Asker<'_>) -> Result<Outcome> {
-        let Asker { server, caller, batch, .. } = asker;
+        let (server, now) = (asker.server, asker.batch.now.instant);
         let groups = self.keys.iter().filter_map(|key| server.hub.groups.find(key));
-        let recent: Vec<_> = groups.filter(|group| batch.now.instant < group.added + PROPAGATION).collect();
+        let recent: Vec<_> = groups.filter(|group| now < group.added + PROPAGATION).collect();
         let to = server.cluster.everyone();
         let polled_at = recent.iter().map(|group| group.added + PROPAGATION).max();
         let Some(polled_at) = polled_at.filter(|_| !to.servers.is_empty() || !to.missing.is_empty()) else {
-            return (self.join)(Asker { batch, ..asker });
+            return (self.join)(asker);
         };
         if !to.missing.is_empty() {
-            return join_at(polled_at, self.join, Asker { batch, ..asker });
+            return join_at(polled_at, self.join, asker);
         }
 
-        let is_confirmed = Arc::new(OnceLock::new());
-        let sender = is_confirmed.clone();
-        let finish = Box::new(move |from: Answers<'_>| {
-            let _ = sender.set(from.missing.is_empty() && from.answers.iter().all(Result::is_ok));
-            Ok(Finished::GoesOn)
-        });
         let question = Question::AddGroups(recent.iter().map(|group| group.definition()).collect());
-        let question = &serde_json::to_string(&question).expect("a question serializes to JSON");
-        let reply_to = ReplyTo::Client(caller.client()?.clone(), None);
-        server.services.ask(
-            &server.hub,
-            NewQuestion { question, to, within: PROPAGATION, reply_to, finish },
-            batch,
-        );
-
-        let mut join = Some(self.join);
-        Ok(Outcome::Unfinished(Box::new(move |asker| {
-            let (is_confirmed, join) = (*is_confirmed.get()?, join.take()?);
-            Some(if is_confirmed { join(asker) } else { join_at(polled_at, join, asker) })
-        })))
+        let collect = |from: Answers<'_>| from.missing.is_empty() && from.answers.iter().all(Result::is_ok);
+        ask_then(asker, &question, to, PROPAGATION, collect, move |asker, is_confirmed| {
+            if is_confirmed {
+                (self.join)(asker)
+            } else {
+                join_at(polled_at, self.join, asker)
+            }
+        })
     }
 }
 

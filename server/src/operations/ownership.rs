@@ -3,11 +3,11 @@
 //! ACLs grant reading and publishing. Erasing a channel's history, or consuming messages on behalf of other
 //! subscribers, takes more than that, and is authorized here.
 
-use super::context::{in_parts, Asker, Call, Caller, Outcome, Result, Server};
+use super::context::{ask_then, Asker, Call, Caller, Outcome, Result, Server};
 use crate::access::digest;
 use crate::cluster::lists;
 use crate::cluster::questions::{Question, DISK_DEADLINE};
-use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo};
+use crate::services::{Answers, Asked, LookUp};
 use hubbub_hub::groups::Key;
 use hubbub_hub::{Batch, Client, Hub, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
@@ -15,7 +15,7 @@ use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Checks that the caller is an admin, or created the channel on this connection and may read it.
 pub(super) fn check_owner(server: &Server, caller: &Caller, channel: &str, action: &str) -> Result<()> {
@@ -53,27 +53,15 @@ pub(super) fn with_is_unused(
         return finish(call.asker(), is_unused);
     }
 
-    let verdict = Arc::new(OnceLock::new());
-    let sender = verdict.clone();
-    let collect = Box::new(move |from: Answers<'_>| {
+    let collect = |from: Answers<'_>| {
         let is_empty = |answer: &str| serde_json::from_str(answer).is_ok_and(has_no_messages);
-        let are_empty = from.answers.iter().all(|answer| answer.as_deref().is_ok_and(is_empty));
-        let _ = sender.set(are_empty && from.missing.is_empty());
-        Ok(Finished::GoesOn)
-    });
+        from.missing.is_empty() && from.answers.iter().all(|answer| answer.as_deref().is_ok_and(is_empty))
+    };
     let question = Question::History { channel: channel.clone(), limit, since };
-    let question = &serde_json::to_string(&question).expect("a question serializes to JSON");
-    let reply_to = ReplyTo::Client(call.caller.client()?.clone(), None);
-    services.ask(
-        hub,
-        NewQuestion { question, to, within: DISK_DEADLINE, reply_to, finish: collect },
-        call.batch,
-    );
-
-    in_parts(call, move |asker| {
-        let is_unused = *verdict.get()? && is_unused_here(&asker.server.hub, &channel, asker.batch);
-        let allowed = asker.caller.may(Right::Write, Kind::Channel, &channel, &asker.server.access);
-        Some(allowed.and_then(|()| finish(asker, is_unused)))
+    ask_then(call.asker(), &question, to, DISK_DEADLINE, collect, move |asker, are_empty| {
+        asker.caller.may(Right::Write, Kind::Channel, &channel, &asker.server.access)?;
+        let is_unused = are_empty && is_unused_here(&asker.server.hub, &channel, asker.batch);
+        finish(asker, is_unused)
     })
 }
 

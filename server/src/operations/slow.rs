@@ -4,7 +4,7 @@ use crate::rt;
 use crate::services::fair_queue::Turn;
 use crate::services::pool::{Pool, Ticket};
 use crate::supervisor;
-use futures::future::{abortable, AbortHandle};
+use futures::future::{abortable, AbortHandle, FutureExt};
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
@@ -50,34 +50,54 @@ impl<T: Send + 'static> Slow<T> {
     }
 }
 
-/// A future that runs as a task while a client's next commands wait. Dropping it cancels the future.
+/// A future that runs as a task while a client's next commands wait. The client's connection is woken when it ends.
 pub struct ClientTask<T> {
     output: Arc<Mutex<Option<T>>>,
-    abort: AbortHandle,
+    abort: Option<AbortHandle>,
 }
 
 impl<T: Send + 'static> ClientTask<T> {
-    /// Starts the task. The client's connection is woken when it ends.
+    /// Starts a task that is cancelled when this is dropped.
     pub fn spawn(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
         let (future, abort) = abortable(future);
-        let output = Arc::new(Mutex::new(None));
-        let (slot, pending) = (output.clone(), PendingCommand::new(client));
-        rt::spawn(async move {
-            let value = future.await.ok();
-            *slot.lock() = value;
-            drop(pending);
-        });
-        ClientTask { output, abort }
+        ClientTask::start(client, future.map(Result::ok), Some(abort))
+    }
+
+    /// Starts a task that runs to its end even if this is dropped.
+    pub fn detached(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
+        ClientTask::start(client, future.map(Some), None)
+    }
+
+    /// Returns whether there is an output to take.
+    pub fn is_ready(&self) -> bool {
+        self.output.lock().is_some()
     }
 
     /// Takes the output, once the task has ended.
     pub fn take(&self) -> Option<T> {
         self.output.lock().take()
     }
+
+    fn start(
+        client: &Arc<Client>,
+        future: impl Future<Output = Option<T>> + Send + 'static,
+        abort: Option<AbortHandle>,
+    ) -> ClientTask<T> {
+        let output = Arc::new(Mutex::new(None));
+        let (slot, pending) = (output.clone(), PendingCommand::new(client));
+        rt::spawn(async move {
+            let value = future.await;
+            *slot.lock() = value;
+            drop(pending);
+        });
+        ClientTask { output, abort }
+    }
 }
 
 impl<T> Drop for ClientTask<T> {
     fn drop(&mut self) {
-        self.abort.abort();
+        if let Some(abort) = &self.abort {
+            abort.abort();
+        }
     }
 }

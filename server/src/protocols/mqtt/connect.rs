@@ -10,14 +10,12 @@ use super::session::Link;
 use super::sessions::{Mqtt, Opened, Request};
 use super::write::{long_property, text_property, Wire};
 use crate::net::connection::{Input, Protocol};
-use crate::operations::{Caller, Check};
-use crate::rt;
+use crate::operations::{Caller, Check, ClientTask};
 use crate::translate::TOPICS;
-use hubbub_hub::{Batch, Client, Farewell, PendingCommand};
+use hubbub_hub::{Batch, Client, Farewell};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::limits::MAX_SESSION_EXPIRY_S;
 use hubbub_shared::refusal::Refusal;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,7 +39,7 @@ pub struct Connecting {
 
 struct Opening {
     key: Key,
-    result: Arc<Mutex<Option<Result<Opened, Refusal>>>>,
+    task: ClientTask<Result<Opened, Refusal>>,
 }
 
 impl Connecting {
@@ -72,7 +70,7 @@ impl Connecting {
         let read = read::read(bytes, self.wire.is_v5, max)?;
         let Some((Packet::Connect(connect), length)) = read else { return Ok(0) };
         if let Some(opening) = &self.opening {
-            let Some(opened) = opening.result.lock().take() else { return Ok(0) };
+            let Some(opened) = opening.task.take() else { return Ok(0) };
             self.accept(&connect, opened?, batch);
             return Ok(length);
         }
@@ -128,13 +126,9 @@ impl Connecting {
             return Ok(Some(self.mqtt.open_clean(request, batch)));
         }
 
-        let (mqtt, pending) = (self.mqtt.clone(), PendingCommand::new(&client));
-        let result = self.opening.insert(Opening { key, result: Arc::default() }).result.clone();
-        rt::spawn(async move {
-            let opened = mqtt.open_stored(request).await;
-            *result.lock() = Some(opened);
-            drop(pending);
-        });
+        let mqtt = self.mqtt.clone();
+        let task = ClientTask::detached(&client, async move { mqtt.open_stored(request).await });
+        self.opening = Some(Opening { key, task });
         Ok(None)
     }
 
@@ -200,7 +194,7 @@ impl Protocol for Connecting {
     }
 
     fn has_work(&self) -> bool {
-        self.opening.as_ref().map_or(self.check.is_some(), |opening| opening.result.lock().is_some())
+        self.opening.as_ref().map_or(self.check.is_some(), |opening| opening.task.is_ready())
     }
 
     fn deadline(&self) -> Option<Instant> {
