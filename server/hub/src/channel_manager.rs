@@ -454,9 +454,6 @@ impl ChannelManager {
         if channel.kept().is_none() {
             kept.check_capacity()?;
             reservation = creator.map(|creator| kept.reserve(&channel.name, creator)).transpose()?;
-            if !memory::may_hold(0) {
-                return Err(memory::refusal());
-            }
         }
         let is_new = loop {
             match channel.keep(topic.cloned()) {

@@ -2,13 +2,13 @@
 //!
 //! They are rows of the table `access`, under keys of their own. Runs once at startup, before the writer thread.
 
-use hubbub_hub::{Now, Retention};
+use hubbub_hub::Retention;
 use hubbub_shared::names::Pattern;
 use hubbub_store::{Database, Durability, Error};
 use std::collections::HashMap;
 
 /// The prefix of their keys.
-pub const PREFIX: &str = "policy/";
+const PREFIX: &str = "policy/";
 
 /// The retention options of this run and of earlier runs.
 pub struct RetentionPolicy {
@@ -22,11 +22,10 @@ impl RetentionPolicy {
     /// Reads the stored options. `rules` are the `--keep` rules of this run.
     pub fn load(database: &dyn Database, rules: &[(Pattern, Retention)]) -> Result<RetentionPolicy, Error> {
         let mut stored = HashMap::new();
-        database.reader()?.access(&mut |key, _, value| {
-            if let Some((key, value)) = key.strip_prefix(PREFIX).zip(value) {
-                stored.insert(key.to_owned(), value.to_owned());
-            }
-        })?;
+        let select = "SELECT key, entry FROM access WHERE key LIKE 'policy/%' AND entry IS NOT NULL";
+        for row in database.reader()?.query(select, &[])? {
+            stored.insert(row.get::<&str>(0)?[PREFIX.len()..].to_owned(), row.get(1)?);
+        }
         let configured =
             rules.iter().map(|(pattern, retention)| (rule_key(pattern, *retention), String::new())).collect();
         Ok(RetentionPolicy { rules: rules.to_vec(), stored, configured })
@@ -53,7 +52,9 @@ impl RetentionPolicy {
         // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
         let mut transaction = database.begin(Durability::Soon, &[])?;
         for (key, value) in &self.configured {
-            transaction.set_access(&format!("{PREFIX}{key}"), Now::read().unix_ms, Some(value))?;
+            let upsert = "INSERT INTO access (key, at_ms, entry) VALUES ($1, now_ms(), $2)
+                ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry";
+            transaction.execute(upsert, &[&format!("{PREFIX}{key}"), value])?;
         }
         transaction.commit()
     }

@@ -115,8 +115,6 @@ pub trait Transaction: Sql {
     fn delete_channel(&mut self, name: &str, at_ms: i64) -> Result<(), Error>;
     /// Removes every trace of a channel, also that it was deleted.
     fn forget_channel(&mut self, name: &str) -> Result<(), Error>;
-    /// Deletes one message. Returns whether it was there.
-    fn delete_message(&mut self, channel: &str, place: u64) -> Result<bool, Error>;
     /// Messages of a channel that were taken under these keys before: those with the stem and one of the numbers.
     fn taken(
         &mut self,
@@ -126,10 +124,6 @@ pub trait Transaction: Sql {
     ) -> Result<Vec<Taken>, Error>;
     /// Remembers for some minutes under which keys messages were taken.
     fn note_taken(&mut self, channel: &str, stem: &str, taken: &Taken, now_ms: i64) -> Result<(), Error>;
-    /// Records what admins have decided for a key, unless something later is there.
-    fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error>;
-    /// Removes a key that was deleted, and the memory of that.
-    fn forget_access(&mut self, key: &str) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error> {
         crate::repository::groups::version(self)
@@ -183,8 +177,6 @@ pub trait Reader: Sql + Send {
     fn messages(&self) -> Result<u64, Error>;
     /// Calls `each` for every channel, also for the deleted ones.
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
-    /// Calls `each` for everything that admins have decided: its key, when, and what.
-    fn access(&self, each: &mut dyn FnMut(&str, i64, Option<&str>)) -> Result<(), Error>;
     /// Writes a consistent copy to a new file while the writer goes on. Refuses a path that exists.
     fn backup(&self, to: &Path) -> Result<(), Error>;
 }

@@ -21,7 +21,6 @@ enum Step {
     Set { channel: usize, topic: String, keep: Option<Keep> },
     Delete { channel: usize },
     Forget { channel: usize },
-    DeleteMessage { channel: usize, back: usize },
     Clean { most: usize },
     Commit,
     RollBack,
@@ -44,7 +43,6 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(channel, topic, keep)| Step::Set { channel, topic, keep }),
         1 => channel().prop_map(|channel| Step::Delete { channel }),
         1 => channel().prop_map(|channel| Step::Forget { channel }),
-        1 => (channel(), 0..9usize).prop_map(|(channel, back)| Step::DeleteMessage { channel, back }),
         2 => (1..30usize).prop_map(|most| Step::Clean { most }),
         6 => Just(Step::Commit),
         1 => Just(Step::RollBack),
@@ -196,15 +194,6 @@ impl Model {
                     self.channels.remove(&channel);
                     self.durable_seqs.remove(&channel);
                 }
-            }
-            Step::DeleteMessage { channel, back } => {
-                let messages = self.channels.get_mut(&channel).map(|known| &mut known.messages);
-                let found = messages.and_then(|messages| {
-                    let index = messages.len().checked_sub(back + 1)?;
-                    Some(messages.remove(index).place)
-                });
-                let is_found = transaction.delete_message(CHANNELS[channel], found.unwrap_or(1)).unwrap();
-                assert_eq!(is_found, found.is_some());
             }
             Step::Clean { .. } | Step::Commit | Step::RollBack | Step::Reopen => unreachable!(),
         }

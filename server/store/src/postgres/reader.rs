@@ -240,12 +240,6 @@ impl Reader for PostgresReader {
         Ok(())
     }
 
-    fn access(&self, each: &mut dyn FnMut(&str, i64, Option<&str>)) -> Result<(), Error> {
-        let rows = self.rows("SELECT key, at_ms, entry FROM hubbub.access", &[])?;
-        rows.iter().for_each(|row| each(row.get(0), row.get(1), row.get(2)));
-        Ok(())
-    }
-
     fn backup(&self, _: &Path) -> Result<(), Error> {
         let message = "the hub keeps its data in PostgreSQL: copy that with pg_dump";
         Err(Error::new(Kind::Other, message))

@@ -404,19 +404,6 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn delete_message(&mut self, channel: &str, place: u64) -> Result<bool, Error> {
-        let id = self.channel(channel)?.id;
-        let delete = "WITH gone AS (DELETE FROM hubbub.message WHERE channel = $1 AND place = $2 RETURNING bytes)
-            UPDATE hubbub.channel SET messages = messages - 1, bytes = channel.bytes - gone.bytes FROM gone WHERE id = $1
-            RETURNING messages, channel.bytes";
-        let left = self.now(delete, vec![Box::new(id), Box::new(place as i64)])?;
-        if let Some(row) = left.first() {
-            let known = self.channel(channel)?;
-            (known.messages, known.bytes) = (row.get(0), row.get(1));
-        }
-        Ok(!left.is_empty())
-    }
-
     fn taken(&mut self, channel: &str, stem: &str, numbers: Range<u64>) -> Result<Vec<Taken>, Error> {
         let known = self.taken.get(&(channel.into(), stem.into())).map(Vec::as_slice).unwrap_or_default();
         let overlaps =
@@ -431,20 +418,6 @@ impl Transaction for PostgresTransaction<'_> {
             [taken.number, taken.count, taken.seq, taken.place].map(|n| n as i64);
         self.new.keys.push(id, stem.to_owned(), number, count, seq, place, server, now_ms);
         self.taken.entry((channel.into(), stem.into())).or_default().push(*taken);
-        Ok(())
-    }
-
-    fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error> {
-        let insert = "INSERT INTO hubbub.access AS old VALUES ($1, $2, $3) ON CONFLICT (key)
-            DO UPDATE SET at_ms = $2, entry = $3 WHERE old.at_ms <= $2";
-        let values: Values =
-            vec![Box::new(key.to_owned()), Box::new(at_ms), Box::new(entry.map(str::to_owned))];
-        self.later.push((insert, values));
-        Ok(())
-    }
-
-    fn forget_access(&mut self, key: &str) -> Result<(), Error> {
-        self.later.push(("DELETE FROM hubbub.access WHERE key = $1", vec![Box::new(key.to_owned())]));
         Ok(())
     }
 

@@ -241,13 +241,6 @@ impl Reader for SqliteReader {
         })
     }
 
-    fn access(&self, each: &mut dyn FnMut(&str, i64, Option<&str>)) -> Result<(), Error> {
-        self.rows("SELECT key, at_ms, entry FROM access", |row| {
-            each(text(row, 0)?.unwrap_or_default(), row.get(1)?, text(row, 2)?);
-            Ok(())
-        })
-    }
-
     fn messages(&self) -> Result<u64, Error> {
         let select = "SELECT ifnull(sum(messages), 0) FROM channel WHERE name IS NOT NULL";
         self.read(|connection| connection.query_row(select, [], |row| Ok(row.get::<_, i64>(0)? as u64)))

@@ -348,21 +348,6 @@ impl Transaction for SqliteTransaction<'_> {
         self.part(|this| this.abandon(name).map(drop))
     }
 
-    fn delete_message(&mut self, channel: &str, place: u64) -> Result<bool, Error> {
-        self.part(|this| {
-            let Some(counts) = this.memory.channels.find(this.connection, channel)? else { return Ok(false) };
-            let select = format!("SELECT {BYTES} FROM message WHERE channel = ?1 AND place = ?2");
-            let key = [counts.id, place as i64];
-            let bytes = this.connection.prepare_cached(&select)?.query_row(key, |row| row.get::<_, i64>(0));
-            let Some(bytes) = bytes.optional()? else { return Ok(false) };
-            let delete = "DELETE FROM message WHERE channel = ?1 AND place = ?2";
-            this.connection.prepare_cached(delete)?.execute(key)?;
-            counts.messages = counts.messages.saturating_sub(1);
-            counts.bytes = counts.bytes.saturating_sub(bytes as u64);
-            Ok(true)
-        })
-    }
-
     fn taken(&mut self, channel: &str, stem: &str, numbers: Range<u64>) -> Result<Vec<Taken>, Error> {
         self.part(|this| {
             let Some(counts) = this.memory.channels.find(this.connection, channel)? else {
@@ -410,20 +395,6 @@ impl Transaction for SqliteTransaction<'_> {
                 taken.server.unwrap_or(this.memory.server)
             ])?;
             Ok(())
-        })
-    }
-
-    fn set_access(&mut self, key: &str, at_ms: i64, entry: Option<&str>) -> Result<(), Error> {
-        let insert = "INSERT INTO access VALUES (?1, ?2, ?3) ON CONFLICT (key)
-                      DO UPDATE SET at_ms = ?2, entry = ?3 WHERE at_ms <= ?2";
-        self.part(|this| {
-            this.connection.prepare_cached(insert)?.execute(params![key, at_ms, entry]).map(drop)
-        })
-    }
-
-    fn forget_access(&mut self, key: &str) -> Result<(), Error> {
-        self.part(|this| {
-            this.connection.prepare_cached("DELETE FROM access WHERE key = ?1")?.execute([key]).map(drop)
         })
     }
 
