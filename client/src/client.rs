@@ -245,26 +245,24 @@ impl Client {
     /// reads nothing more from the hub, and its other subscriptions and commands wait too. Commands also wait until the
     /// past has come. So if you publish or request something for each message, use a second client for that.
     ///
-    /// With several servers, messages that others accepted up to some seconds before an id may come again.
+    /// With several servers, non-durable messages of the last five seconds before a cursor may come again.
     ///
     /// ```no_run
     /// use futures::StreamExt;
-    /// use hubbub_client::{Client, Delivery};
+    /// use hubbub_client::{Client, Delivery, Since};
     /// use std::time::Duration;
     ///
     /// # async_std::task::block_on(async {
     /// # let addr = "127.0.0.1:7411";
     /// let client = Client::connect(addr).await?;
-    /// let mut ops = client.subscribe_since(["ops"], Duration::from_secs(600)).await?;
-    /// let mut last = None;
+    /// let mut since = Since::from(Duration::from_secs(600));
+    /// let mut ops = client.subscribe_since(["ops"], since).await?;
     /// if let Some(Delivery::Message(message)) = ops.next().await {
-    ///     last = message.id;
+    ///     since = message.id.map_or(since, |id| since.advance(id));
     /// }
     /// drop(ops);
-    /// // Later, or in another program: goes on after that message.
-    /// if let Some(last) = last {
-    ///     let ops = client.subscribe_since(["ops"], last).await?;
-    /// }
+    /// // Later, or in another program: resumes after that message.
+    /// let ops = client.subscribe_since(["ops"], since).await?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```

@@ -64,6 +64,7 @@ pub use backoff::Backoff;
 pub use client::Client;
 pub use error::Error;
 pub use events::{Delivery, Event, Events, Gap};
+pub use hubbub_shared::cursor::Cursor;
 pub use hubbub_shared::event::{Closing, Direct, Message, Notice};
 pub use hubbub_shared::message_id::MessageId;
 pub use hubbub_shared::{notification, reply, Code, Fingerprint, Refusal};

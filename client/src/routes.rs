@@ -13,8 +13,8 @@ use crate::gaps::{Origins, Seen};
 use crate::queue::Queue;
 use crate::since::Since;
 use crate::terms::Member;
+use hubbub_shared::cursor::Cursor;
 use hubbub_shared::event::Message;
-use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{is_inbox, Pattern};
 use hubbub_shared::Refusal;
 use std::collections::{HashMap, VecDeque};
@@ -49,10 +49,10 @@ pub(crate) struct Routes {
     replaying: Vec<Id>,
     /// One of them has got its first message.
     began: Option<Id>,
-    /// The latest id that the hub has sent to the others.
-    newest: Option<MessageId>,
+    /// The cursor of the others.
+    newest: Option<Cursor>,
     /// The same, when the connection was lost: the others go on from there.
-    cursor: Option<MessageId>,
+    cursor: Option<Cursor>,
     /// Whether some of them have not gone on yet.
     is_restoring: bool,
     /// How many messages came in a replay.
@@ -68,7 +68,7 @@ struct Sub {
     queue: Arc<Queue<Delivery>>,
     stage: Stage,
     /// Its first message is later than this.
-    start: Option<MessageId>,
+    start: Option<Cursor>,
     /// If its queue is full, nothing more is read from the hub.
     is_lossless: bool,
 }
@@ -101,7 +101,7 @@ struct Target {
     queue: Arc<Queue<Delivery>>,
     /// What it has. Nothing for a member of a group, which has gaps by design.
     origins: Option<Origins>,
-    start: Option<MessageId>,
+    start: Option<Cursor>,
     is_replaying: bool,
     is_lossless: bool,
 }
@@ -145,13 +145,16 @@ impl Routes {
 
     /// The hub has confirmed a subscription, for the first time or on a new connection. What comes now is later than
     /// `start`.
-    pub(crate) fn confirm(&mut self, id: Id, start: Option<MessageId>) {
+    pub(crate) fn confirm(&mut self, id: Id, start: Option<Cursor>) {
         let Some(sub) = self.subscriptions.get_mut(&id) else { return };
         if std::mem::replace(&mut sub.stage, Stage::Live) == Stage::New {
             sub.start = start;
         }
         self.replaying.retain(|other| *other != id);
-        self.newest = self.newest.max(start);
+        if let Some(start) = start {
+            // The position is that of the whole connection. It goes back if this subscription could not catch up.
+            self.newest = Some(Cursor { id: Cursor::advance(self.newest, start.id).id, ..start });
+        }
         // A channel that is not cached finds its subscriptions with its next message.
         for_each(&mut self.channels, &sub.patterns, |channel| channel.add(id, sub));
     }
@@ -227,8 +230,8 @@ impl Routes {
             self.bound_counts();
         }
         let only = if self.replaying.is_empty() { None } else { self.replay_of(&message) };
-        if only.is_none() {
-            self.newest = self.newest.max(message.id);
+        if let Some(id) = message.id.filter(|_| only.is_none()) {
+            self.newest = Some(Cursor::advance(self.newest, id));
         }
         self.replayed += u64::from(only.is_some() || self.is_restoring);
         if !self.channels.contains_key(message.channel.as_str()) {
@@ -263,7 +266,7 @@ impl Routes {
             }
             if let Some(origins) = &mut target.origins {
                 let before = origins.len();
-                let seen = origins.see(&message.origin, message.seq);
+                let seen = origins.see(&message.origin, message.seq, message.id.and_then(|id| id.position()));
                 self.counts += origins.len() - before;
                 match seen {
                     Seen::Again => continue,
@@ -292,8 +295,8 @@ impl Routes {
         let pattern = pattern_of(message);
         for id in &self.replaying {
             let Some(sub) = self.subscriptions.get_mut(id).filter(|sub| sub.has(pattern)) else { continue };
-            if let Some(message) = message.id {
-                sub.stage = Stage::Replaying(message.into());
+            if let (Stage::Replaying(since), Some(id)) = (&mut sub.stage, message.id) {
+                *since = since.advance(id);
             }
             self.began = Some(*id);
             return Some(*id);
@@ -405,13 +408,13 @@ impl Target {
     fn wants_replayed(
         &self,
         message: &Message,
-        cursor: Option<MessageId>,
+        cursor: Option<Cursor>,
         subscriptions: &HashMap<Id, Sub>,
     ) -> bool {
         // Each server tells of the same events by itself, so their numbers do not show which are known.
-        let start = if message.channel.starts_with('$') { self.start.max(cursor) } else { self.start };
+        let mut starts = self.start.into_iter().chain(cursor.filter(|_| message.channel.starts_with('$')));
         match self.origins {
-            Some(_) => message.id.is_none() || message.id >= start,
+            Some(_) => message.id.is_none_or(|id| starts.all(|start| start.precedes(id))),
             None => subscriptions.get(&self.id).is_some_and(|sub| sub.has(pattern_of(message))),
         }
     }
@@ -497,6 +500,7 @@ mod tests {
     use crate::queue::{queue, Receiver};
     use crate::terms::Terms;
     use futures::{FutureExt, StreamExt};
+    use hubbub_shared::message_id::MessageId;
 
     fn message(channel: &str, origin: &str, seq: u64) -> Message {
         let json = format!(
@@ -708,7 +712,7 @@ mod tests {
         let since = |routes: &Routes| routes.all()[0].3.map(|since| since.to_string());
         assert_eq!(since(&routes), None, "a hub without ids");
         let id = |place| MessageId { place, server: 1 };
-        routes.confirm(1, Some(id(10)));
+        routes.confirm(1, Some(id(10).into()));
         routes.lost(true);
         assert_eq!(since(&routes), Some(id(10).to_string()));
         routes.restored();
@@ -731,7 +735,7 @@ mod tests {
         let mut routes = Routes::new(true);
         let (sender, mut ops) = queue(6, 1 << 20);
         routes.add(1, vec![Pattern::parse("ops").unwrap()], None, None, sender);
-        routes.confirm(1, Some(MessageId { place: 10, server: 1 }));
+        routes.confirm(1, Some(MessageId { place: 10, server: 1 }.into()));
         let mut jobs = subscribe(&mut routes, 2, &["ops"], Some("workers"));
         routes.lost(false);
         routes.deliver(with_id(9, 2, ">", 1));

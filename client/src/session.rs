@@ -11,8 +11,8 @@ use crate::outgoing::{checkpoint, Kept};
 use crate::queue::{Queue, Receiver};
 use crate::routes::{Id, Routes};
 use futures::channel::oneshot;
+use hubbub_shared::cursor::Cursor;
 use hubbub_shared::event::{self, Closing, Incoming, Notice, Request};
-use hubbub_shared::message_id::MessageId;
 use hubbub_shared::reply::{HelloReply, SubscribedReply};
 use hubbub_shared::{Code, Refusal};
 use serde_json::value::RawValue;
@@ -278,7 +278,9 @@ impl Session {
     /// that is not confirmed yet. Any other message under its name comes from another connection that uses it.
     fn is_own_again(&self, message: &event::Message) -> bool {
         message.from == self.hello.name
-            && (message.origin == self.hello.origin || message.origin == self.before_origin)
+            && (message.origin == self.hello.origin
+                || message.origin == self.before_origin
+                || message.id.is_some_and(|id| id.position().is_some()))
             && self.pending.values().any(|pending| matches!(pending.about, About::Subscribe(_)))
     }
 
@@ -319,10 +321,6 @@ impl Session {
         match (&pending.about, &result) {
             (About::Other, _) => {}
             (About::Subscribe(id), Ok(ok)) => self.routes.confirm(*id, start(ok)),
-            (About::Subscribe(id), Err(refusal)) if pending.restores && refusal.code == Code::Storage => {
-                // What was missed cannot be read. What comes from now on can be had.
-                return self.subscribe_again(*id, &mut effects.lines);
-            }
             (About::Subscribe(id), Err(refusal)) => self.unsubscribe(*id, Some(refusal), &mut effects.lines),
             (About::Serve(_), Ok(_)) => {}
             (About::Serve(service), Err(refusal)) => drop(self.unserve(service, Some(refusal))),
@@ -339,17 +337,6 @@ impl Session {
                 }
             }
         }
-    }
-
-    /// Restores a subscription without what it missed.
-    fn subscribe_again(&mut self, sub: Id, lines: &mut Vec<u8>) {
-        let id = self.next_id();
-        if let Some((_, patterns, group, _)) = self.routes.all().into_iter().find(|(other, ..)| *other == sub)
-        {
-            lines.extend(Line::subscribe(patterns, group, None).finish(Some(id)));
-        }
-        self.pending
-            .insert(id, Pending { to: None, about: About::Subscribe(sub), restores: true, repeat: None });
     }
 
     fn requested(&mut self, request: Request, lines: &mut Vec<u8>) {
@@ -457,8 +444,9 @@ impl Session {
 }
 
 /// Where a subscription starts, from the reply to `subscribe`.
-pub(crate) fn start(reply: &RawValue) -> Option<MessageId> {
-    serde_json::from_str::<SubscribedReply>(reply.get()).ok()?.id
+pub(crate) fn start(reply: &RawValue) -> Option<Cursor> {
+    let SubscribedReply { id, position, .. } = serde_json::from_str(reply.get()).ok()?;
+    Some(Cursor { id: id?, position: position.map(|id| id.place) })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! [`Since`], the point in the past where a subscription starts. It is pure, except that an age counts from when it was
 //! made.
 
+use hubbub_shared::cursor::Cursor;
 use hubbub_shared::duration;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::quote;
@@ -28,13 +29,27 @@ pub struct Since(Point);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Point {
-    After(MessageId),
+    After(Cursor),
     Time(SystemTime),
     /// The hub counts back from its own clock. The time that has passed here is added.
     Ago(Duration, Instant),
 }
 
 impl Since {
+    /// Returns the point after a message that the subscription has delivered. Store it to resume from there.
+    #[must_use]
+    pub fn advance(self, id: MessageId) -> Since {
+        Cursor::advance(self.cursor(), id).into()
+    }
+
+    /// Returns the cursor, unless it is a time or an age.
+    pub fn cursor(self) -> Option<Cursor> {
+        match self.0 {
+            Point::After(cursor) => Some(cursor),
+            Point::Time(_) | Point::Ago(..) => None,
+        }
+    }
+
     /// The same point to keep for later: an age becomes a time by this machine's clock.
     pub fn fixed(self) -> Since {
         match self.0 {
@@ -49,7 +64,13 @@ impl Since {
 
 impl From<MessageId> for Since {
     fn from(id: MessageId) -> Self {
-        Since(Point::After(id))
+        Cursor::from(id).into()
+    }
+}
+
+impl From<Cursor> for Since {
+    fn from(cursor: Cursor) -> Self {
+        Since(Point::After(cursor))
     }
 }
 
@@ -70,8 +91,8 @@ impl FromStr for Since {
     type Err = Refusal;
 
     fn from_str(text: &str) -> Result<Self, Refusal> {
-        if let Ok(id) = text.parse::<MessageId>() {
-            return Ok(id.into());
+        if let Ok(cursor) = text.parse::<Cursor>() {
+            return Ok(cursor.into());
         }
         if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
             return Ok(SystemTime::from(time).into());
@@ -87,7 +108,7 @@ impl FromStr for Since {
 impl fmt::Display for Since {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Point::After(id) => id.fmt(f),
+            Point::After(cursor) => cursor.fmt(f),
             Point::Time(time) => {
                 let time = chrono::DateTime::<chrono::Utc>::from(time);
                 f.write_str(&time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))

@@ -6,7 +6,7 @@ use crate::events::Delivery;
 use crate::queue::Receiver;
 use crate::routes::Id;
 use futures::Stream;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::cursor::Cursor;
 use hubbub_shared::Refusal;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -38,14 +38,14 @@ use std::task::{Context, Poll};
 pub struct Subscription {
     pub(crate) client: Client,
     pub(crate) id: Id,
-    pub(crate) start: Option<MessageId>,
+    pub(crate) start: Option<Cursor>,
     pub(crate) receiver: Receiver<Delivery>,
 }
 
 impl Subscription {
-    /// Where the subscription starts: every message after this id is received, and a later subscription may start
+    /// Where the subscription starts: every message after this cursor is received, and a later subscription may start
     /// there too. `None` for one that started in the past, and for hubs without ids.
-    pub fn start(&self) -> Option<MessageId> {
+    pub fn start(&self) -> Option<Cursor> {
         self.start
     }
 

@@ -15,7 +15,6 @@ use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
-use crate::order;
 use crate::protocols::Protocols;
 use crate::reload::Reload;
 use crate::rt;
@@ -24,6 +23,7 @@ use crate::start::{self, Opened, Started};
 use crate::store::{self, OnDisk, Store};
 use crate::supervisor;
 use crate::systemd;
+use crate::watch;
 use anyhow::Context;
 use async_signal::{Signal, Signals};
 use futures::future::{join_all, select, Either};
@@ -103,7 +103,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let (on_disk, services) = (store.clone(), server.services.clone());
         let on_disk = OnDisk { store: on_disk, services, server: hub.channels.history.id(0).server };
         let _ = server.services.archive.set(Arc::new(on_disk));
-        rt::spawn(order::keep(writer.clone(), store.clone()));
+        rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
     }
     rt::spawn(enforce(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
@@ -142,7 +142,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
             if let Some(watch) = watch {
                 // Not before the links: queue groups on other servers are to get what applications publish.
                 let (store, hub) = (store.clone(), hub.clone());
-                rt::unblock(move || order::watch(watch, &store, &hub))
+                rt::unblock(move || watch::start(watch, &store, &hub))
                     .await
                     .context("cannot start a thread")?;
             }

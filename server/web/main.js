@@ -160,11 +160,11 @@ class App {
   async join(talk, command = (op, args) => this.hub.request(op, args), away = 0) {
     if (kind(talk.key) === "person") return void (talk.isLoaded = true);
     const channel = title(talk.key);
-    const since = talk.last && !talk.group ? talk.last : undefined;
+    const since = talk.last && !talk.group ? [talk.last, talk.position].filter(Boolean).join(".") : undefined;
     if (since) this.state.catchUp(talk, away);
     try {
-      const { id } = await command("subscribe", { channels: [`#${channel}`], since, ...talk.group });
-      this.state.joined(talk, id);
+      const { id, position } = await command("subscribe", { channels: [`#${channel}`], since, ...talk.group });
+      this.state.joined(talk, id, position);
       if (!since && kind(talk.key) === "channel") await this.older(talk, command);
       talk.isLoaded = true;
       talk.refused = null;
@@ -461,7 +461,7 @@ class App {
     for (const channel of channels) {
       const talk = this.state.talk(keyOf(channel.replace(/^#/, "")));
       if (Object.keys(group).length) talk.group = group;
-      if (since) talk.last = since;
+      if (since) [talk.last, talk.position] = [since, undefined];
       await this.join(talk);
       this.open(talk.key);
     }

@@ -23,6 +23,10 @@ export const title = (key) => key.replace(/^[#@]/, "") || "Channels";
 /** The key of a channel. One that starts with @ gets the # that the hub ignores. */
 export const keyOf = (channel) => (channel[0] === "@" ? `#${channel}` : channel);
 
+const ID_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+/** Whether an id is that of a durable message: its last five digits are a multiple of 65,536. */
+const isDurable = (id) => id.length === 12 && [...id.slice(7)].reduce((n, digit) => n * 62 + ID_DIGITS.indexOf(digit), 0) % 65_536 === 0;
+
 /** The scope of a sender's sequence ids. Unnamed clients share one, because each HTTP request gets a new name. */
 const sequenceScope = (from) => (from.startsWith("anon-") ? "" : from.toLowerCase());
 
@@ -57,7 +61,7 @@ export class State {
   talk(key) {
     let talk = this.talks.get(key);
     if (!talk) {
-      // `last` is the greatest id that has come: where to go on after a lost connection.
+      // The cursor is `last`, the greatest id received, and `position`, the greatest id of a durable message.
       talk = { key, items: [], size: 0, last: "", read: "", mark: "", away: 0, sequences: new Map(), unread: 0, named: 0, urgent: 0, draft: "" };
       this.talks.set(key, talk);
     }
@@ -92,6 +96,7 @@ export class State {
     item.id ??= this.local(talk, now);
     if (!direct) this.count(talk, item, now);
     if (!direct && item.id > talk.last) talk.last = item.id;
+    if (!direct && isDurable(item.id) && item.id > talk.position) talk.position = item.id;
     if (item.from === this.me.name) this.replace(talk, item);
     return this.add(talk, item) ? { talk, item } : null;
   }
@@ -211,7 +216,8 @@ export class State {
   }
 
   /** From this id on, everything comes live. In a new conversation, what was said before counts as read. */
-  joined(talk, id) {
+  joined(talk, id, position) {
+    talk.position = position;
     if (id > talk.last) talk.last = id;
     talk.read ||= id;
   }

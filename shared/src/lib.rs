@@ -7,6 +7,7 @@
 pub mod access;
 pub mod clock;
 pub mod command;
+pub mod cursor;
 pub mod duration;
 pub mod encoding;
 pub mod event;

@@ -1,5 +1,7 @@
-//! The id of a message: 12 characters of `A-Za-z0-9` that are unique over all servers and sort by time. It holds the
-//! time in milliseconds, a count within the millisecond, and the number of the server that accepted the message.
+//! The id of a message: 12 characters of `A-Za-z0-9` that are unique over all servers and sort approximately by time.
+//!
+//! An id holds a reading of a hybrid logical clock, in milliseconds and a count, and the number of the server that accepted the
+//! message. That clock never goes back and follows the fastest server, so use a message's timestamp for its age.
 
 use crate::refusal::Refusal;
 use serde::{de, Deserialize, Deserializer, Serialize, Serializer};
@@ -26,6 +28,20 @@ pub struct MessageId {
 }
 
 impl MessageId {
+    /// The server number of durable messages, whose ids the database assigns. No server has it.
+    pub const DURABLE: u16 = 0;
+
+    /// Returns the id of the durable message at a position.
+    pub const fn durable(position: u64) -> MessageId {
+        MessageId { place: position, server: MessageId::DURABLE }
+    }
+
+    /// Returns the position of a durable message, or `None` for another one. Positions ascend in commit order, over all channels.
+    #[inline]
+    pub fn position(self) -> Option<u64> {
+        (self.server == MessageId::DURABLE).then_some(self.place)
+    }
+
     /// The first place of a millisecond since 1970.
     pub const fn place_at(unix_ms: i64) -> u64 {
         let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };

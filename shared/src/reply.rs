@@ -285,6 +285,9 @@ pub struct SubscribedReply {
     /// For clients that asked for ids: everything later comes as live messages. Use it as `since` if nothing has come.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub id: Option<MessageId>,
+    /// With `id`: the id up to which the connection has received all durable messages. Both make a [`crate::cursor::Cursor`].
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub position: Option<MessageId>,
     /// For text clients: `subscribed to` or `unsubscribed from`.
     #[serde(skip)]
     pub said: &'static str,

@@ -214,6 +214,7 @@ fn shown_ok(command: &Value, ok: &Value) -> Vec<String> {
             set_at: read(&ok["set_at"]),
         }),
         "subscribe" | "unsubscribe" => Reply::Subscribed(reply::SubscribedReply {
+            position: None,
             channels: read(&ok["channels"]),
             id: read(&ok["id"]),
             said: if op == "subscribe" { "subscribed to" } else { "unsubscribed from" },

@@ -84,7 +84,7 @@ fn a_quiet_subscription_misses_nothing_either() {
         let mut quiet = client.subscribe(["quiet"]).await.unwrap();
         let mut busy = client.subscribe(["busy.*"]).await.unwrap();
         // Messages of two servers are in order by the millisecond.
-        let start = busy.start().unwrap().unix_ms();
+        let start = busy.start().unwrap().id.unix_ms();
         until(|| chrono::Utc::now().timestamp_millis() > start).await;
         hub.publish("busy.a", "1");
         assert_eq!(told(&mut busy, 1).await, ["busy.a: 1"]);

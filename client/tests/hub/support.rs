@@ -99,7 +99,7 @@ impl Hub {
                 first_id,
                 items: &items,
                 once: &[],
-                is_ordered: false,
+                previous: 0,
             };
             hub.channels.deliver(&run, Wanted { plain: true, groups: &[] }, batch).unwrap();
         });

@@ -4,7 +4,7 @@
 //! origin's numbers in order. Nothing is written to a socket under it, and the only locks taken inside it are those
 //! of patterns and outboxes.
 
-mod ordered;
+mod durable;
 
 use crate::batch::Batch;
 use crate::client::{Client, Subscription};
@@ -12,11 +12,10 @@ use crate::fan_out::FanOut;
 use crate::groups::group::ConsumerGroup;
 use crate::history::{History, Past, Remembered, Since, FEW};
 use crate::matcher::{Matcher, Matches, PatternNode};
-use crate::message::{Committed, Item, Published, Publisher, Reach, Run, Wanted};
+use crate::message::{Item, Published, Publisher, Reach, Run, Wanted};
 use crate::remote::{self, RemoteShares, Share};
 use crate::subscribers::Subscribers;
 use hubbub_shared::names::is_inbox;
-use ordered::Ordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -81,8 +80,10 @@ struct State {
     /// Subscribers to exactly this channel on other servers.
     remote: Option<Box<RemoteShares>>,
     remembered: Remembered,
-    /// If all servers number its messages together.
-    ordered: Option<Box<Ordered>>,
+    /// The greatest `seq` of a durable message that was seen. The database assigns these.
+    durable_seq: u64,
+    /// The number of durable messages that this server has committed.
+    committed: u64,
     matched_at: Option<u64>,
     matched: Box<[Arc<PatternNode>]>,
     touched: bool,
@@ -190,10 +191,8 @@ impl Channel {
         if state.dead {
             return Err(Dead);
         }
-        // The disk numbers the messages of a durable channel.
-        let first_seq = publisher.committed.map_or(state.seq + 1, |committed| committed.first_seq);
-        let is_all_saved = state.remembered.only_in_log(state.seq) == 0;
-        state.seq = state.seq.max(first_seq + items.len() as u64 - 1);
+        let first_seq = state.seq + 1;
+        state.seq += items.len() as u64;
         state.touched = true;
 
         batch.worked(PUBLISHED);
@@ -201,10 +200,7 @@ impl Channel {
         let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let state = &mut *state;
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
-        let (at, first_id) = match publisher.committed {
-            Some(Committed { at, first_id, .. }) => (at, first_id),
-            None => (batch.stamp, history.next_id(batch.now.unix_ms, items.len())),
-        };
+        let (at, first_id) = (batch.stamp, history.next_id(batch.now.unix_ms, items.len()));
         let run = Run {
             channel: &self.name,
             origin,
@@ -214,7 +210,7 @@ impl Channel {
             first_id,
             items,
             once: publisher.once,
-            is_ordered: false,
+            previous: 0,
         };
         let (mut served, mut receivers, mut groups) = (None, 0, 0);
         if state.subscribers.is_some() || !nodes.is_empty() {
@@ -241,9 +237,7 @@ impl Channel {
             let mut log = history.log.lock();
             let first = (first_seq, first_id.place, at.unix_ms());
             let from = state.remembered.append(&mut log, publisher, items, first, history.keep);
-            if publisher.committed.is_some() && is_all_saved {
-                state.remembered.committed(state.seq);
-            } else if !std::mem::replace(&mut state.remembered.is_listed, true) {
+            if !std::mem::replace(&mut state.remembered.is_listed, true) {
                 log.list(self.clone(), from);
                 history.call_saver();
             }
@@ -266,11 +260,11 @@ impl Channel {
             .map_or(usize::MAX, |most| most.max(1))
     }
 
-    /// Queues a run from another server to the subscribers here. The other server has counted and stored it. It
-    /// cannot be forwarded from here.
+    /// Queues a run that is already counted and stored to the subscribers here, and never forwards it.
     pub fn deliver(
         &self,
         run: &Run<'_>,
+        publisher: &Publisher<'_>,
         wanted: Wanted<'_>,
         matcher: &Matcher,
         batch: &mut Batch,
@@ -280,10 +274,12 @@ impl Channel {
             return Err(Dead);
         }
         state.touched = true;
+        if run.first_id.position().is_some() {
+            state.durable_seq = state.durable_seq.max(run.last_seq());
+        }
         let looked_up = state.refresh_matched(&self.name, matcher, batch);
         let nodes: &[Arc<PatternNode>] = looked_up.as_deref().unwrap_or(&state.matched);
-        let publisher = Publisher::named(run.from, Reach::Server);
-        let mut fan_out = FanOut::new(run, &publisher, Some(wanted), batch);
+        let mut fan_out = FanOut::new(run, publisher, Some(wanted), batch);
         fan_out.local(state.subscribers.as_deref(), nodes);
         Ok(fan_out.receivers)
     }
@@ -340,11 +336,15 @@ impl Channel {
         }
     }
 
-    /// Replaces the stand-in of a client ([`crate::ChannelManager::join`]).
-    pub fn join(&self, client: &Arc<Client>, subscription: &Subscription, first: impl FnOnce()) {
-        // While this is locked, nothing is published.
+    /// Removes the handler of a subscription. Nothing is delivered while `flush` runs.
+    pub(crate) fn remove_handler(
+        &self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+        flush: impl FnOnce(),
+    ) {
         if let Some(subscribers) = &mut self.state.lock().subscribers {
-            subscribers.join(client, subscription, first);
+            subscribers.remove_handler(client, subscription, flush);
         }
     }
 
@@ -359,7 +359,7 @@ impl Channel {
             }
         }
         let transient =
-            state.seq == self.base && self.earlier == 0 && state.ordered.is_none() || is_inbox(&self.name);
+            state.seq == self.base && self.earlier == 0 && state.durable_seq == 0 || is_inbox(&self.name);
         if transient && state.is_idle() {
             last_seq.fetch_max(state.seq, Ordering::AcqRel);
             state.dead = true;
@@ -407,7 +407,7 @@ impl Channel {
     /// Messages published since it was created.
     pub fn messages(&self) -> u64 {
         let state = self.state.lock();
-        self.earlier + state.seq - self.base + state.accepted()
+        self.earlier + state.seq - self.base + state.committed
     }
 
     /// The number of its last message.
@@ -488,7 +488,7 @@ impl Channel {
         let state = self.state.lock();
         Unsaved {
             last_seq: state.seq,
-            messages: self.earlier + state.seq - self.base + state.accepted(),
+            messages: self.earlier + state.seq - self.base + state.committed,
             kept: state.kept.then(|| state.topic.as_deref().cloned()),
             new: None,
             is_gone: state.dead,

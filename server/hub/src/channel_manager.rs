@@ -11,10 +11,10 @@ use crate::interest::InterestLog;
 use crate::kept::{Creator, Kept};
 use crate::matcher::{Matcher, PatternNode};
 use crate::memory;
-use crate::message::{Item, Published, Publisher, Run, Wanted};
-use crate::order::{End, Order};
+use crate::message::{Item, Published, Publisher, Reach, Run, Wanted};
 use crate::quota::Tenant;
 use crate::remote::{self, Remote, RemoteShares, Share};
+use crate::tail::Tail;
 use crate::time::Now;
 use dashmap::DashMap;
 use hubbub_shared::limits::{Limits, MAX_GROUPS};
@@ -98,8 +98,8 @@ pub struct ChannelManager {
     idle: Mutex<IdleChannels>,
     /// What was published.
     pub history: History,
-    /// The order of durable channels, if all servers share a database.
-    pub order: Order,
+    /// The position in the order of durable messages.
+    pub tail: Tail,
     /// The highest last number of all removed channels, and separately of inboxes, which are removed often.
     last_seq: AtomicU64,
     last_inbox_seq: AtomicU64,
@@ -121,7 +121,7 @@ impl ChannelManager {
             in_order: Mutex::default(),
             idle: Mutex::default(),
             history: History::new(limits),
-            order: Order::default(),
+            tail: Tail::default(),
             last_seq: AtomicU64::new(0),
             last_inbox_seq: AtomicU64::new(0),
             subscriptions: AtomicU64::new(0),
@@ -172,7 +172,6 @@ impl ChannelManager {
             let mut channel = Channel::new(name, now.unix_ms, base, 0, is_on_disk, has_rule);
             channel.opener = opener;
             channel.set_remote(remote);
-            self.order.start_of(&channel.name, now.unix_ms).into_iter().for_each(|end| channel.begin_at(end));
             Arc::new(channel)
         });
         let channel = entry.clone();
@@ -242,14 +241,6 @@ impl ChannelManager {
         true
     }
 
-    /// Records where a durable channel ends at startup, so that its stored messages are not delivered again.
-    pub fn begin_at(&self, name: &str, end: End) {
-        match self.find(name) {
-            Some(channel) => channel.begin_at(end),
-            None => self.order.note_removed(&name.into(), end),
-        }
-    }
-
     /// How many messages a run to this channel may have, so that it does not take long.
     #[inline]
     pub fn max_run(&self, channel: &Channel) -> usize {
@@ -266,29 +257,6 @@ impl ChannelManager {
         batch: &mut Batch,
     ) -> Result<Published, Refusal> {
         let mut channel = Cow::Borrowed(channel);
-        if let (Some(committed), Some(origin)) = (publisher.committed, self.order.origin()) {
-            let run = Run {
-                channel: &channel.name.clone(),
-                origin,
-                from: publisher.name,
-                at: &committed.at,
-                first_seq: committed.first_seq,
-                first_id: committed.first_id,
-                items,
-                once: publisher.once,
-                is_ordered: true,
-            };
-            loop {
-                match channel.publish_in_order(publisher, &run, &self.matcher, &self.order, batch) {
-                    Ok(published) => {
-                        // Its count is saved.
-                        self.history.note_changed(&channel);
-                        return Ok(published);
-                    }
-                    Err(Dead) => channel = Cow::Owned(self.reopen(&channel, batch.now)?),
-                }
-            }
-        }
         loop {
             match channel.publish(publisher, items, origin, &self.matcher, &self.history, batch) {
                 Ok((published, is_full)) => {
@@ -302,35 +270,77 @@ impl ChannelManager {
         }
     }
 
-    /// Queues a run from another server to the subscribers here. Returns how many there are.
-    pub fn deliver(&self, run: &Run<'_>, wanted: Wanted<'_>, batch: &mut Batch) -> Result<u64, Refusal> {
-        let mut channel = self.open_for(run.channel, 0, || IdleChannels::PEERS, batch.now)?;
+    /// Delivers a run that this server has committed. Returns the number of its receivers, including those that get it later.
+    pub(crate) fn publish_committed(
+        &self,
+        channel: &Arc<Channel>,
+        publisher: &Publisher<'_>,
+        run: &Run<'_>,
+        batch: &mut Batch,
+    ) -> Result<u64, Refusal> {
+        let delivered = self.deliver_durable(run, batch);
+        let mut channel = Cow::Borrowed(channel);
         loop {
-            let delivered = match run.is_ordered {
-                true => channel.deliver_in_order(run, wanted, &self.matcher, &self.order, batch),
-                false => channel.deliver(run, wanted, &self.matcher, batch),
-            };
-            match delivered {
-                Ok(receivers) => return Ok(receivers),
-                Err(Dead) => channel = self.reopen(&channel, batch.now)?,
+            match channel.accept_committed(run, publisher, &self.matcher, batch) {
+                Ok((others, plain)) => {
+                    self.history.note_changed(&channel);
+                    return Ok(others + delivered.unwrap_or(plain));
+                }
+                Err(Dead) => channel = Cow::Owned(self.reopen(&channel, batch.now)?),
             }
         }
     }
 
-    /// Somebody says how far a channel is whose messages all servers number together.
-    pub fn hear_of(&self, name: &str, last: End, now: Now) {
-        if self.order.start_of(name, now.unix_ms).is_some_and(|end| end.seq >= last.seq) {
-            return;
+    /// Delivers a durable run to the subscribers here that are in no group, and returns their number.
+    ///
+    /// Returns `None` if the run was delivered before, or if it is not next. Then it will be read from the database.
+    pub fn deliver_durable(&self, run: &Run<'_>, batch: &mut Batch) -> Option<u64> {
+        let mut tail = self.tail.lock();
+        let last_place = self.history.observe(run.first_id.after(run.items.len().saturating_sub(1)).place);
+        let Some((delivered, local)) = tail.advance(run, last_place) else {
+            self.tail.request_read();
+            return None;
+        };
+        if delivered == run.items.len() {
+            return None;
         }
-        // If there is no room for it, nobody here can listen either.
-        if let Ok(channel) = self.open_as(name, || IdleChannels::key(IdleChannels::PEERS), now) {
-            channel.hear_of(last, &self.matcher, &self.order, &mut Batch::new(now));
-        }
+
+        let publisher = Publisher {
+            client: local.as_ref().map(|local| &local.client),
+            echo: local.as_ref().is_none_or(|local| local.echo),
+            ..Publisher::named(run.from, Reach::Server)
+        };
+        let (run, wanted) = (run.skip(delivered), Wanted { plain: true, groups: &[] });
+        // If there is no room for the channel, wildcard subscribers must still get the run.
+        self.deliver_as(&run, &publisher, wanted, batch).ok().or_else(|| {
+            let unlisted = Channel::passing(run.channel.into(), batch.now.unix_ms, 0);
+            unlisted.deliver(&run, &publisher, wanted, &self.matcher, batch).ok()
+        })
     }
 
-    /// Delivers a run that was read from the database of all servers. Returns how many messages were queued.
-    pub fn catch_up(&self, channel: &Channel, run: &Run<'_>, batch: &mut Batch) -> u64 {
-        channel.catch_up(run, &self.matcher, batch)
+    /// Queues a run from another server to the subscribers here. Returns how many there are.
+    pub fn deliver(&self, run: &Run<'_>, wanted: Wanted<'_>, batch: &mut Batch) -> Result<u64, Refusal> {
+        if wanted.plain && run.first_id.position().is_some() {
+            return Ok(self.deliver_durable(run, batch).unwrap_or(0));
+        }
+        self.history.observe(run.first_id.after(run.items.len().saturating_sub(1)).place);
+        self.deliver_as(run, &Publisher::named(run.from, Reach::Server), wanted, batch)
+    }
+
+    fn deliver_as(
+        &self,
+        run: &Run<'_>,
+        publisher: &Publisher<'_>,
+        wanted: Wanted<'_>,
+        batch: &mut Batch,
+    ) -> Result<u64, Refusal> {
+        let mut channel = self.open_for(run.channel, 0, || IdleChannels::PEERS, batch.now)?;
+        loop {
+            match channel.deliver(run, publisher, wanted, &self.matcher, batch) {
+                Ok(receivers) => return Ok(receivers),
+                Err(Dead) => channel = self.reopen(&channel, batch.now)?,
+            }
+        }
     }
 
     /// Records how many subscribers another server has for a channel or pattern.
@@ -496,25 +506,15 @@ impl ChannelManager {
         })
     }
 
-    /// Subscribes a client. A subscription to the same channel or pattern is replaced.
-    pub fn subscribe(
-        &self,
-        client: &Arc<Client>,
-        new: Subscription,
-        max: usize,
-        now: Now,
-    ) -> Result<(), Refusal> {
-        self.subscribe_with(client, client, new, max, now)
-    }
-
-    /// The client of a stand-in gets its messages itself from now on. Before any later message can reach it, `first` has
-    /// to pass on those that wait.
-    pub fn join(&self, client: &Arc<Client>, subscription: &Subscription, first: impl FnOnce()) {
-        if subscription.pattern.is_wild() {
-            self.matcher.join(client, subscription, first);
-        } else if let Some(channel) = self.find(subscription.pattern.as_str()) {
-            channel.join(client, subscription, first);
-        }
+    /// Removes the handler of a client's subscription, if it still has that. Nothing is delivered to it while `flush` runs.
+    pub fn remove_handler(&self, client: &Arc<Client>, pattern: &Pattern, flush: impl FnOnce()) {
+        client.remove_handler(pattern, |subscription| {
+            if pattern.is_wild() {
+                self.matcher.remove_handler(client, subscription, flush);
+            } else if let Some(channel) = self.find(pattern.as_str()) {
+                channel.remove_handler(client, subscription, flush);
+            }
+        });
     }
 
     /// Makes publishes match a consumer group.
@@ -542,11 +542,10 @@ impl ChannelManager {
         }
     }
 
-    /// Subscribes a client whose messages go to `receiver`: itself, or its stand-in.
-    pub fn subscribe_with(
+    /// Subscribes a client. A subscription to the same channel or pattern is replaced.
+    pub fn subscribe(
         &self,
         client: &Arc<Client>,
-        receiver: &Arc<Client>,
         new: Subscription,
         max: usize,
         now: Now,
@@ -584,7 +583,7 @@ impl ChannelManager {
                 }
             }
             while let Some(opened) = &channel {
-                if opened.subscribe(receiver, new).is_ok() {
+                if opened.subscribe(client, new).is_ok() {
                     return self.note_idle(opened);
                 }
                 match self.reopen(opened, now) {
@@ -592,7 +591,7 @@ impl ChannelManager {
                     Err(refusal) => return failed = Some(refusal),
                 }
             }
-            self.matcher.subscribe(receiver, new);
+            self.matcher.subscribe(client, new);
         });
         if let Some(refusal) = failed {
             self.unsubscribe(client, &pattern);
@@ -669,7 +668,6 @@ impl ChannelManager {
     }
 
     fn remove(&self, channel: &Arc<Channel>) {
-        channel.known_end().into_iter().for_each(|end| self.order.note_removed(&channel.name, end));
         self.by_name.remove_if(&channel.name, |_, c| Arc::ptr_eq(c, channel));
         let mut in_order = self.in_order.lock();
         if in_order.get(&channel.name).is_some_and(|c| Arc::ptr_eq(c, channel)) {

@@ -282,17 +282,6 @@ impl Client {
         }
     }
 
-    /// A stand-in: messages for the client are queued to it, as JSON with ids, until the client has older ones
-    /// ([`crate::ChannelManager::join`]). Nothing is written to it.
-    pub fn stand_in(&self) -> Arc<Client> {
-        // Overflowing costs another round of reading, not the client.
-        let max_queue = self.outbox.max() / 4;
-        let format = crate::format::JSON.with_ids.unwrap_or(&crate::format::JSON);
-        let stand_in = Client::new(self.key, self.name(), self.addr, None, format, max_queue, self.connected);
-        stand_in.outbox.hold();
-        Arc::new(stand_in)
-    }
-
     /// The stream that carries its bytes.
     pub fn stream(&self) -> Option<&dyn Stream> {
         self.stream.as_deref()
@@ -508,6 +497,16 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Removes the handler of its subscription to `pattern`. `update` gets the subscription before the change, under the same lock.
+    pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
+        let mut state = self.state.lock();
+        let is_handled = |known: &&mut Subscription| known.handler.is_some() && known.pattern == *pattern;
+        if let Some(subscription) = state.subscriptions.iter_mut().find(is_handled) {
+            update(subscription);
+            subscription.handler = None;
+        }
     }
 
     /// Removes the first such subscription from its list.

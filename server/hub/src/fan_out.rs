@@ -288,7 +288,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             if let Some(is_queued) = self.deliver_templates(client, &**handler, range.clone(), is_alone) {
                 return is_queued;
             }
-            match handler.take(&mut range.clone().map(message), publisher, self.batch) {
+            let with_id = |n| MessageRef { id: head.0.id.map(|first| first.after(n)), ..message(n) };
+            match handler.take(&mut range.clone().map(with_id), publisher, self.batch) {
                 Take::First(0, _) => return false,
                 Take::First(count, own) => (range.end, number) = (range.end.min(range.start + count), own),
                 Take::Queued => {
@@ -376,16 +377,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let sources: SmallVec<[&Subscribers; 4]> =
             exact.into_iter().chain(guards.iter().map(|g| &**g)).collect();
         let has_groups = sources.iter().any(|subscribers| !subscribers.groups().is_empty());
-        let is_exact = |client: &Client| exact.is_some_and(|exact| exact.has_receiver(client));
-        // A stand-in shares its client's key, but a replay and an overlapping live subscription each need a copy.
-        let identity = |client: &Client| std::ptr::from_ref(client).addr() as u64;
+        let is_exact = |client: &Client| exact.is_some_and(|exact| exact.has(client));
         let mut seen = Keys::default();
         for (node, subscribers) in nodes.iter().zip(&guards) {
             let is_first = nodes.len() == 1 && !has_groups;
-            let first = |client: &Client| !is_exact(client) && (is_first || seen.insert(identity(client)));
+            let first = |client: &Client| !is_exact(client) && (is_first || seen.insert(client.key));
             self.lanes(subscribers, Some(node.pattern.as_str()), first);
         }
-        self.groups(&sources, |client| is_exact(client) || seen.contains(&identity(client)))
+        self.groups(&sources, |client| is_exact(client) || seen.contains(&client.key))
     }
 
     /// Delivers each message to one member of each group. Groups with the same name are one group, whatever

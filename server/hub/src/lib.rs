@@ -26,7 +26,6 @@ mod matcher;
 pub mod memory;
 mod message;
 pub mod once;
-pub mod order;
 pub mod outbox;
 mod pending;
 mod principal;
@@ -36,6 +35,7 @@ mod size;
 mod stream;
 mod subscribers;
 mod sys_event;
+pub mod tail;
 pub mod time;
 
 pub use batch::{Batch, Dirty, MAX_WORK, NANOSECONDS_A_UNIT};
@@ -92,6 +92,8 @@ pub trait Observer: Send + Sync {
     fn client_is(&self, _hub: &Hub, _client: &Arc<Client>, _batch: &mut Batch) {}
     /// A client has gone. Nothing can be queued to it any more.
     fn client_closed(&self, hub: &Hub, client: &Arc<Client>, info: &ClientInfo, batch: &mut Batch);
+    /// This server has committed a run of durable messages.
+    fn committed(&self, _run: &Run<'_>, _batch: &mut Batch) {}
     /// A batch is about to end.
     fn batch_ends(&self, _hub: &Hub, _batch: &mut Batch) {}
 }
@@ -270,7 +272,26 @@ impl Hub {
         items: &[Item<'_>],
         batch: &mut Batch,
     ) -> Result<Published, Refusal> {
-        let mut published = self.channels.publish(channel, publisher, items, &self.origin, batch)?;
+        let mut published = match publisher.committed.zip(self.channels.tail.origin()) {
+            Some((Committed { first_seq, first_id, at, previous }, origin)) => {
+                let (name, from) = (&*channel.name, publisher.name);
+                let run = Run {
+                    channel: name,
+                    origin,
+                    from,
+                    at: &at,
+                    first_seq,
+                    first_id,
+                    items,
+                    once: &[],
+                    previous,
+                };
+                self.observers.iter().for_each(|observer| observer.committed(&run, batch));
+                let receivers = self.channels.publish_committed(channel, publisher, &run, batch)?;
+                Published { first_seq, first_id, receivers }
+            }
+            None => self.channels.publish(channel, publisher, items, &self.origin, batch)?,
+        };
         batch.messages_out += published.receivers * items.len() as u64;
         if publisher.reach == Reach::Cluster {
             batch.messages_in += items.len() as u64;

@@ -90,12 +90,11 @@ impl Matcher {
         }
     }
 
-    /// Replaces the stand-in of a client ([`crate::ChannelManager::join`]).
-    pub fn join(&self, client: &Arc<Client>, subscription: &Subscription, first: impl FnOnce()) {
+    /// Removes the handler of a subscription. Nothing is delivered to its pattern while `flush` runs.
+    pub fn remove_handler(&self, client: &Arc<Client>, subscription: &Subscription, flush: impl FnOnce()) {
         let node = self.tree.read().find(&subscription.pattern);
-        // While this is locked, nothing is delivered to the pattern.
         if let Some(node) = node {
-            node.subscribers.write().join(client, subscription, first);
+            node.subscribers.write().remove_handler(client, subscription, flush);
         }
     }
 

@@ -58,6 +58,8 @@ pub struct Committed {
     pub first_id: MessageId,
     /// When the server accepted them.
     pub at: Stamp,
+    /// The position of the durable message before them, in any channel.
+    pub previous: u64,
 }
 
 impl<'a> Publisher<'a> {
@@ -108,8 +110,26 @@ pub struct Run<'a> {
     pub items: &'a [Item<'a>],
     /// The keys of those that have one.
     pub once: &'a [Keys<'a>],
-    /// Whether a database that all servers share has numbered them.
-    pub is_ordered: bool,
+    /// For durable messages, the position of the one before them, in any channel. Otherwise 0.
+    pub previous: u64,
+}
+
+impl<'a> Run<'a> {
+    /// Returns the `seq` of its last message.
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.first_seq.saturating_add(self.items.len().saturating_sub(1) as u64)
+    }
+
+    /// Returns the run without its first `count` messages, and without keys.
+    pub(crate) fn skip(&self, count: usize) -> Run<'a> {
+        Run {
+            first_seq: self.first_seq + count as u64,
+            first_id: self.first_id.after(count),
+            items: &self.items[count..],
+            once: &[],
+            ..*self
+        }
+    }
 }
 
 /// A run as a [`crate::PublishHook`] sees it.

@@ -185,22 +185,6 @@ impl Outbox {
         self.queue.lock().max
     }
 
-    /// Keeps what is queued. Nobody is told to write it.
-    pub fn hold(&self) {
-        self.queue.lock().writer = Writer::Busy;
-    }
-
-    /// Takes everything that is queued, from a queue that is held.
-    pub fn take(&self) -> Vec<u8> {
-        let mut queue = self.queue.lock();
-        let (blocks, tail) = (std::mem::take(&mut queue.blocks), std::mem::take(&mut queue.tail));
-        queue.length = 0;
-        let mut all: Vec<u8> = Vec::new();
-        blocks.iter().flat_map(|block| block.slices()).for_each(|slice| all.extend_from_slice(slice));
-        all.extend_from_slice(&tail);
-        all
-    }
-
     /// Changes the limit.
     pub fn set_max(&self, max: usize) {
         self.queue.lock().max = max;

@@ -108,7 +108,10 @@ pub fn send<'a>(
     let mut receivers = 0;
     for RemoteShare { server, share } in shares.clone() {
         if share.plain > 0 {
-            targets.of(server).plain = true;
+            // All servers get durable runs anyway.
+            if run.first_id.position().is_none() {
+                targets.of(server).plain = true;
+            }
             receivers += u64::from(share.plain);
         }
         for group in share.groups.keys() {

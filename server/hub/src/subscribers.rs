@@ -142,13 +142,16 @@ impl Subscribers {
         self.groups.retain(|group| group.durable.as_ref().is_none_or(|own| own.key != durable.key));
     }
 
-    /// Replaces the stand-in of a client, if it is still there. `first` runs before.
-    pub fn join(&mut self, client: &Arc<Client>, subscription: &Subscription, first: impl FnOnce()) {
-        if self.has(client) {
-            first();
-            self.remove(client, subscription);
-            self.add(client, subscription);
-        }
+    /// Calls `flush`, and then moves a subscription with a handler into a lane.
+    pub fn remove_handler(
+        &mut self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+        flush: impl FnOnce(),
+    ) {
+        flush();
+        self.remove(client, subscription);
+        self.add(client, &Subscription { handler: None, ..subscription.clone() });
     }
 
     /// Whether there are no subscribers.
@@ -166,12 +169,6 @@ impl Subscribers {
     #[inline]
     pub fn handled(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.handled.as_deref().map(Members::values).unwrap_or_default()
-    }
-
-    /// Returns whether this exact receiver is in a lane. Unlike [`Self::has`], it distinguishes a client from its stand-in.
-    pub fn has_receiver(&self, receiver: &Client) -> bool {
-        let mut found = self.lanes.iter().filter_map(|lane| lane.clients.get(&receiver.key));
-        found.any(|client| std::ptr::eq(&**client, receiver))
     }
 
     /// Whether a client is in a lane.

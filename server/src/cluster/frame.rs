@@ -5,7 +5,6 @@ use super::hints::Hint;
 use super::tables::{ClientRow, Closed};
 use crate::services::{Offer, RemoteRequest};
 use hubbub_hub::once::Keys;
-use hubbub_hub::order::End;
 use hubbub_hub::{self as hub, Item, Share, Topic, Wanted};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
@@ -32,7 +31,6 @@ const RESPOND: u8 = 4;
 
 const PLAIN: u8 = 1;
 const HAS_KEYS: u8 = 2;
-const ORDERED: u8 = 4;
 
 /// Typical bytes of a run before its messages, and of a message before its payload.
 const RUN_HEAD: usize = 74;
@@ -84,8 +82,8 @@ pub struct Run<'a> {
     pub items: Items<'a>,
     /// The keys of those that may come again.
     pub once: Vec<Keys<'a>>,
-    /// Whether the database of all servers has numbered them.
-    pub is_ordered: bool,
+    /// For durable messages, the position of the one before them. Otherwise 0.
+    pub previous: u64,
 }
 
 /// The messages of a run. With many publishers, most runs are short.
@@ -121,6 +119,8 @@ pub enum Control {
         digests: [u64; 3],
         /// The sender's clock in microseconds, which the reply returns.
         sent_us: u64,
+        /// The place of the sender's latest id. The receiver advances its own id clock to it.
+        id_clock: u64,
     },
     /// The reply to a heartbeat. The sender has read everything that came before it.
     HeartbeatAck {
@@ -132,8 +132,6 @@ pub enum Control {
     },
     /// The digests differ: the reader should send a snapshot.
     Resync,
-    /// The sender has committed messages to the database of all servers: how far the channels are now.
-    Committed(Vec<(String, End)>),
     /// The sender has changed something in the database.
     Changed(Vec<Hint>),
     /// Where clients reach the sender with NATS.
@@ -232,7 +230,7 @@ fn push_run_to(run: &hub::Run<'_>, plain: bool, groups: &[&str], once: &[Keys<'_
     // Reserves everything at once, because the queue may have no capacity yet.
     out.reserve(RUN_HEAD + run.items.iter().map(|item| ITEM_HEAD + item.payload.raw().len()).sum::<usize>());
     framed(out, RUN, |out| {
-        let flags = [(plain, PLAIN), (!once.is_empty(), HAS_KEYS), (run.is_ordered, ORDERED)];
+        let flags = [(plain, PLAIN), (!once.is_empty(), HAS_KEYS)];
         out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
         out.extend_from_slice(&(groups.len() as u16).to_be_bytes());
         groups.iter().for_each(|group| push_short(group, out));
@@ -242,6 +240,9 @@ fn push_run_to(run: &hub::Run<'_>, plain: bool, groups: &[&str], once: &[Keys<'_
         out.extend_from_slice(&run.first_seq.to_be_bytes());
         out.extend_from_slice(&run.first_id.place.to_be_bytes());
         out.extend_from_slice(&run.first_id.server.to_be_bytes());
+        if run.first_id.position().is_some() {
+            out.extend_from_slice(&run.previous.to_be_bytes());
+        }
         out.extend_from_slice(&(run.items.len() as u32).to_be_bytes());
         for Item { payload, headers, reply } in run.items {
             let is_json = if matches!(payload, Payload::Json(_)) { IS_JSON } else { 0 };
@@ -294,6 +295,7 @@ fn read_run(body: &[u8]) -> Result<Run<'_>, &'static str> {
     let first_seq = u64::from_be_bytes(reader.array()?);
     let (place, server) = (u64::from_be_bytes(reader.array()?), u16::from_be_bytes(reader.array()?));
     let first_id = MessageId { place, server };
+    let previous = if first_id.position().is_some() { u64::from_be_bytes(reader.array()?) } else { 0 };
     let count = u32::from_be_bytes(reader.array()?) as usize;
     let mut items = Items::with_capacity(count.min(reader.rest.len() / ITEM_HEAD));
     for _ in 0..count {
@@ -313,8 +315,8 @@ fn read_run(body: &[u8]) -> Result<Run<'_>, &'static str> {
         once.push(Keys { at, count, stem: reader.short()?.into(), number });
     }
     reader.end()?;
-    let (plain, is_ordered) = (flags & PLAIN != 0, flags & ORDERED != 0);
-    Ok(Run { plain, groups, channel, from, at_ms, first_seq, first_id, items, once, is_ordered })
+    let plain = flags & PLAIN != 0;
+    Ok(Run { plain, groups, channel, from, at_ms, first_seq, first_id, items, once, previous })
 }
 
 fn read_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {

@@ -230,7 +230,7 @@ pub fn history(
     let past = channel.past(since, limit, history);
     let messages = remembered(hub, &channel, &past, batch);
     // Others have written to the database that all servers share, and some of them may be gone.
-    let is_whole = past.is_whole && hub.channels.order.origin().is_none();
+    let is_whole = past.is_whole && hub.channels.tail.origin().is_none();
     let size = |(_, record): (u64, Record<'_>)| (history.id(record.place), record.bytes());
     let rest = (!is_whole).then(|| query(channel.is_durable(), past.iter().map(size).collect()));
     (Some(HistoryReply { messages, ..HistoryReply::default() }), rest)

@@ -202,7 +202,7 @@ impl Peers {
         let mut snapshot = peer.snapshot.lock();
         let Some(rows) = snapshot.as_mut().and_then(|snapshot| snapshot.next(hub, &self.services)) else {
             send(peer, &Control::SnapshotEnd, batch);
-            send(peer, &own.heartbeat(self.clock_us(batch.now)), batch);
+            send(peer, &own.heartbeat(hub, self.clock_us(batch.now), batch.now), batch);
             let heartbeat = snapshot.take().and_then(|snapshot| snapshot.heartbeat);
             return heartbeat.into_iter().for_each(|sent_us| acknowledge(hub, peer, sent_us, batch));
         };
@@ -318,12 +318,13 @@ impl Peers {
         }
     }
 
-    /// Tells all peers how far the channels are to which something was committed here.
-    pub fn tell_committed(&self, hub: &Hub, batch: &mut Batch) {
-        let news = hub.channels.order.take_news();
-        for ends in news.chunks(MAX_ROWS) {
-            let ends = ends.iter().map(|(name, last)| (name.to_string(), *last)).collect();
-            self.send_all(&Control::Committed(ends), batch);
+    /// Sends a durable run to all peers, even those without subscribers: each needs all runs to know that it has missed none.
+    pub fn send_committed(&self, run: &Run<'_>, batch: &mut Batch) {
+        if self.any() {
+            let mut bytes = Vec::new();
+            frame::push_run(run, Wanted { plain: true, groups: &[] }, &mut bytes);
+            let block = Encoded::new(Block::from(bytes));
+            self.list.read().iter().for_each(|peer| queue(peer, &block, batch));
         }
     }
 
@@ -340,8 +341,8 @@ impl Peers {
     }
 
     /// Sends a heartbeat to all peers, with the digests of the tables sent so far.
-    pub fn send_heartbeat(&self, sent_us: u64, batch: &mut Batch) {
-        let heartbeat = encoded(&self.told.lock().heartbeat(sent_us));
+    pub fn send_heartbeat(&self, hub: &Hub, sent_us: u64, batch: &mut Batch) {
+        let heartbeat = encoded(&self.told.lock().heartbeat(hub, sent_us, batch.now));
         let peers = self.all();
         // The tables are not complete while a snapshot is under way.
         let told = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
@@ -381,10 +382,6 @@ impl Peers {
                 batch.worked(ROW * rows.len());
                 rows.into_iter().for_each(|row| self.hear_row(hub, peer, row, batch));
             }
-            Frame::Control(Control::Committed(ends)) => {
-                batch.worked(ROW * ends.len());
-                ends.iter().for_each(|(name, last)| hub.channels.hear_of(name, *last, batch.now));
-            }
             Frame::Control(Control::Changed(hints)) => {
                 hints.iter().for_each(|hint| self.hints.notify_local(hint))
             }
@@ -403,7 +400,8 @@ impl Peers {
                 self.directory.lock().begin_snapshot(peer.member.id);
             }
             Frame::Control(Control::SnapshotEnd) => self.end_snapshot(hub, peer, batch),
-            Frame::Control(Control::Heartbeat { digests, sent_us }) => {
+            Frame::Control(Control::Heartbeat { digests, sent_us, id_clock }) => {
+                hub.channels.history.observe(id_clock);
                 match &mut *peer.snapshot.lock() {
                     Some(snapshot) => snapshot.heartbeat = Some(sent_us),
                     None => acknowledge(hub, peer, sent_us, batch),
@@ -527,9 +525,9 @@ impl Peers {
 }
 
 impl Own {
-    fn heartbeat(&self, sent_us: u64) -> Control {
+    fn heartbeat(&self, hub: &Hub, sent_us: u64, now: Now) -> Control {
         let digests = [self.interest.digest(), self.services.digest(), self.clients.digest()];
-        Control::Heartbeat { digests, sent_us }
+        Control::Heartbeat { digests, sent_us, id_clock: hub.channels.history.next_id(now.unix_ms, 1).place }
     }
 
     /// Notes a row that is about to be told. Returns whether it is new.
@@ -622,9 +620,7 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, run: &frame::Run<'_>, batch: &mut Batch)
         let receivers = deliver_part(hub, peer, run, part.messages.clone(), batch);
         let first_seq = run.first_seq + part.messages.start as u64;
         let taken = Taken {
-            origin: Some(
-                hub.channels.order.origin().filter(|_| run.is_ordered).unwrap_or(&peer.origin).clone(),
-            ),
+            origin: Some(peer.origin.clone()),
             published: Published { first_seq, first_id: run.first_id.after(part.messages.start), receivers },
         };
         let keys: Vec<_> = run.once.iter().filter_map(|keys| keys.within(&part.messages)).collect();
@@ -641,7 +637,7 @@ fn deliver_part(
     batch: &mut Batch,
 ) -> u64 {
     let at = Stamp::of(run.at_ms);
-    let common = hub.channels.order.origin().filter(|_| run.is_ordered);
+    let common = hub.channels.tail.origin().filter(|_| run.first_id.position().is_some());
     let arrived = Run {
         channel: run.channel,
         origin: common.unwrap_or(&peer.origin),
@@ -651,7 +647,7 @@ fn deliver_part(
         first_id: run.first_id.after(part.start),
         items: &run.items[part],
         once: &[],
-        is_ordered: common.is_some(),
+        previous: run.previous,
     };
     let wanted = Wanted { plain: run.plain, groups: &run.groups };
     let delivered = hub.channels.deliver(&arrived, wanted, batch);

@@ -301,10 +301,13 @@ impl Observer for ServerManager {
         self.peers.client_closed(info, info.reason.as_deref().unwrap_or_default(), batch);
     }
 
+    fn committed(&self, run: &hubbub_hub::Run<'_>, batch: &mut Batch) {
+        self.peers.send_committed(run, batch);
+    }
+
     fn batch_ends(&self, hub: &Hub, batch: &mut Batch) {
         if self.peers.any() {
             self.peers.tell_changes(hub, batch);
-            self.peers.tell_committed(hub, batch);
         }
     }
 }

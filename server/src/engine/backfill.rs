@@ -10,7 +10,8 @@ use hubbub_hub::Now;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::Refusal;
 use hubbub_store::repository::groups::{self, Backfill};
-use hubbub_store::{Range, Record};
+use hubbub_store::repository::history::{self, Query};
+use hubbub_store::{Error, Page, Range, Reader, Record};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,9 +30,7 @@ impl Engine {
         let Backfill { queue, after, until, server: only, .. } = backfill;
         let pattern = Pattern::parse(&backfill.pattern)?;
         let read = self.store.query(tenant, move |reader| {
-            let name = [pattern.as_str()];
-            let names = (!pattern.is_wild()).then_some(name.as_slice());
-            let page = reader.replay(after, names, &mut |name| pattern.matches(name), PAGE, PAGE_BYTES)?;
+            let page = read_page(reader, &pattern, after)?;
 
             let (mut jobs, now_ms) = (Vec::new(), Now::read().unix_ms);
             for (channel, record) in page.iter() {
@@ -42,8 +41,7 @@ impl Engine {
                     jobs.push(job);
                 }
             }
-            let last = page.iter().next_back().map(|(_, record)| record.place);
-            Ok((jobs, last.filter(|last| page.has_more() && *last < until)))
+            Ok((jobs, page.resume_after().filter(|last| *last < until)))
         });
         let (jobs, next) = read.await?;
 
@@ -66,11 +64,11 @@ impl Engine {
         server: u16,
         tenant: u64,
     ) -> Result<usize, Refusal> {
-        let (id, channel) = (group.id, format!("$dead.{}", group.key.1));
+        let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
         // Jobs that fail again in the meantime must not prolong the loop.
         let name = channel.clone();
         let newest = self.store.query(tenant, move |reader| {
-            let page = reader.newest(&name, Range::ALL, 1, 1)?;
+            let page = reader.newest(name.as_str(), Range::ALL, 1, 1)?;
             Ok(page.iter().map(|(_, record)| record.place).max().unwrap_or(0))
         });
         let (until, mut retried) = (newest.await?, 0);
@@ -79,7 +77,7 @@ impl Engine {
             let (pattern, channel) = (group.key.0.clone(), channel.clone());
             let read = self.store.query(tenant, move |reader| {
                 let Some(after) = groups::retried_place(reader, id)? else { return Ok(None) };
-                let page = reader.replay(after, Some(&[&channel]), &mut |_| true, PAGE, PAGE_BYTES)?;
+                let page = read_page(reader, &channel, after)?;
                 let letters = || page.iter().map(|(_, record)| record).filter(|record| record.place <= until);
                 let jobs: Vec<_> = letters().filter_map(|letter| revive(&letter, &pattern, server)).collect();
                 Ok(letters().map(|letter| letter.place).max().map(|last| (after, last, jobs)))
@@ -96,6 +94,16 @@ impl Engine {
             self.hints.announce(Hint::Queue(id));
         }
     }
+}
+
+fn read_page(reader: &mut dyn Reader, pattern: &Pattern, after: u64) -> Result<Page, Error> {
+    let name = [pattern.as_str()];
+    let names = (!pattern.is_wild()).then_some(name.as_slice());
+    let accept = &|name: &str| pattern.matches(name);
+    history::read(
+        reader,
+        &Query { after: Some(after), position: after, names, accept, most: PAGE, bytes: PAGE_BYTES },
+    )
 }
 
 /// Converts a dead letter back to a job. Returns `None` if its channel is outside of `pattern`: groups with the same name

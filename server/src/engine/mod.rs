@@ -9,6 +9,7 @@ mod inbox;
 mod poller;
 mod queue;
 pub mod schedules;
+mod tail;
 mod timer;
 
 pub use crate::cluster::hints::Hint;
@@ -18,6 +19,7 @@ pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;
 pub use poller::{Poller, Refresh};
 pub use queue::{Claimed, Consumer, Queue};
+pub use tail::follow_commits;
 pub use timer::Timer;
 
 use crate::cluster::hints::Hints;

@@ -7,7 +7,7 @@ use super::context::{
 use super::durable::when_kept;
 use super::groups::{self, terms};
 use super::ownership::{check_owner, with_is_unused};
-use super::replay::{not_for_groups, Replay};
+use super::replay::{not_for_groups, Replay, Start};
 use super::{transfer, Server};
 use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
@@ -17,6 +17,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
+use hubbub_shared::cursor::Cursor;
 use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS, MIN_RETENTION};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_hubs_own, is_inbox, quote, ClientName, Pattern};
@@ -252,17 +253,6 @@ impl super::Server {
 
     /// Subscribes a client to all of these. If one is refused, none of the new subscriptions remains.
     pub fn subscribe(&self, client: &Arc<Client>, new: &[Subscription], batch: &mut Batch) -> Result<()> {
-        self.subscribe_with(client, client, new, batch)
-    }
-
-    /// The same, where the messages go to `receiver`: the client, or its stand-in.
-    pub fn subscribe_with(
-        &self,
-        client: &Arc<Client>,
-        receiver: &Arc<Client>,
-        new: &[Subscription],
-        batch: &mut Batch,
-    ) -> Result<()> {
         self.may_subscribe(client, new)?;
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         // If the only one is refused, there is nothing to undo.
@@ -274,7 +264,7 @@ impl super::Server {
                 subscription.group = Some(self.queue_group(client, &subscription.pattern, &name));
                 subscription.group_name = Some(name);
             }
-            if let Err(refusal) = channels.subscribe_with(client, receiver, subscription, max, batch.now) {
+            if let Err(refusal) = channels.subscribe(client, subscription, max, batch.now) {
                 self.restore(client, &new[..n], &before, batch);
                 return Err(refusal);
             }
@@ -301,11 +291,14 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
         None => None,
     };
     let terms = terms(call.command, group.is_some())?;
-    let since = call
-        .command
-        .value("since")
-        .map(|_| since(call.command, "since", call.batch.now.unix_ms))
-        .transpose()?;
+    let cursor = call.command.text("since").ok().flatten().and_then(|text| text.parse::<Cursor>().ok());
+    let since = match cursor.filter(|cursor| cursor.position.is_some()) {
+        Some(cursor) => Some(Since::AfterId(cursor.id)),
+        None if call.command.value("since").is_some() => {
+            Some(since(call.command, "since", call.batch.now.unix_ms)?)
+        }
+        None => None,
+    };
     if let (Some(name), Some(_)) = (group.clone(), terms) {
         let keys = patterns.iter().map(|pattern| (pattern.clone(), name.clone())).collect();
         return groups::open(call, keys, since, Box::new(move |asker| join(asker, patterns, group, terms)));
@@ -313,8 +306,8 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
     if let Some(since) = since {
         let since = match since {
             _ if group.is_some() => return Err(not_for_groups()),
-            Since::AfterId(id) => (id, false),
-            Since::Time(at_ms) => (MessageId::before(at_ms), true),
+            Since::AfterId(id) => Start::After(cursor.unwrap_or(id.into())),
+            Since::Time(at_ms) => Start::At(at_ms),
             _ => return Err(not_a_seq()),
         };
         let client = call.caller.client()?;
@@ -376,24 +369,27 @@ pub(super) fn subscribed<'a>(
     batch: &Batch,
 ) -> Reply {
     let channels = patterns.map(Pattern::to_string).collect();
-    let has_ids = client.format().has_ids;
-    let id = has_ids.then(|| server.hub.channels.history.next_id(batch.now.unix_ms, 1));
-    Reply::Subscribed(SubscribedReply { channels, id, said: "subscribed to" })
+    let (mut id, mut position) = (None, None);
+    if client.format().has_ids {
+        let tail = server.hub.channels.tail.lock();
+        id = Some(server.hub.channels.history.next_id(batch.now.unix_ms, 1));
+        position = Some(MessageId::durable(tail.position_of(client)));
+    }
+    Reply::Subscribed(SubscribedReply { channels, id, position, said: "subscribed to" })
 }
 
 impl super::Server {
-    /// Subscribes a caller, and replies when the linked servers know. With `since`, the messages after that one come first;
-    /// a time is the id before it, and true.
+    /// Subscribes a caller, and replies when the linked servers know. With `since`, the earlier messages are replayed first.
     pub fn follow(
         &self,
         caller: &Caller,
         id: Option<&str>,
         new: Vec<Subscription>,
-        since: Option<(MessageId, bool)>,
+        since: Option<Start>,
         batch: &mut Batch,
     ) -> Result<Outcome> {
         let asker = Asker { server: self, caller, id, batch };
-        let Some((since, is_time)) = since else {
+        let Some(since) = since else {
             let client = caller.client()?;
             self.subscribe(client, &new, asker.batch)?;
             let reply = subscribed(new.iter().map(|new| &new.pattern), client, self, asker.batch);
@@ -405,9 +401,9 @@ impl super::Server {
             );
             return Err(Refusal::new(Code::TooMany, message));
         }
-        let mut replay = Replay::new(new, since, is_time);
-        let begun = replay.go_on(Asker { server: self, caller, id, batch: &mut *asker.batch });
-        begun.unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(move |asker| replay.go_on(asker)))))
+        let mut replay = Replay::new(new, since, self);
+        let begun = replay.resume(Asker { server: self, caller, id, batch: &mut *asker.batch });
+        begun.unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(move |asker| replay.resume(asker)))))
     }
 }
 
@@ -434,7 +430,12 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
         hub.channels.unsubscribe(client, pattern);
     }
     let channels = patterns.iter().map(Pattern::to_string).collect();
-    Ok(Outcome::Reply(Reply::Subscribed(SubscribedReply { channels, id: None, said: "unsubscribed from" })))
+    Ok(Outcome::Reply(Reply::Subscribed(SubscribedReply {
+        channels,
+        id: None,
+        position: None,
+        said: "unsubscribed from",
+    })))
 }
 
 pub(super) fn who(call: Call<'_>) -> Result<Outcome> {

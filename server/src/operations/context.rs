@@ -356,7 +356,7 @@ pub fn ask(
         return finish(answers).map(Outcome::Reply);
     }
     let text = serde_json::to_string(question).map_err(|e| Refusal::new(Code::Internal, e.to_string()))?;
-    let is_for_database = to.servers.is_empty() && asker.server.hub.channels.order.origin().is_some();
+    let is_for_database = to.servers.is_empty() && asker.server.hub.channels.tail.origin().is_some();
     let within =
         if is_for_database { DISK_DEADLINE } else { question.deadline(asker.server.cluster.peer_timeout) };
     reply_later(asker, &text, to, within, finish)
@@ -439,7 +439,7 @@ pub fn gather<L: Merge + Default>(
         Some(ask(asker, &question, to, move |mut from| {
             let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
             let unread = refusals.find(|refusal| refusal.code == Code::Storage);
-            if let Some(refusal) = unread.filter(|_| from.hub.channels.order.origin().is_some()) {
+            if let Some(refusal) = unread.filter(|_| from.hub.channels.tail.origin().is_some()) {
                 // Only the shared database has the messages of a durable channel.
                 let found = channel.as_ref().and_then(|name| from.hub.channels.find(name));
                 if found.is_none_or(|channel| channel.is_durable()) {

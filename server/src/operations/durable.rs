@@ -8,9 +8,10 @@ use crate::engine::GroupJob;
 use crate::store::{as_stored, save_channel, Job};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
+use hubbub_hub::tail::LocalPublisher;
 use hubbub_hub::{
-    memory, Batch, Channel, Client, Committed, Hub, Item, Past, PendingCommand, Published, Publisher, Reach,
-    Stamp,
+    memory, Batch, Channel, Client, Committed, Hub, Item, Now, Past, PendingCommand, Published, Publisher,
+    Reach, Stamp,
 };
 use hubbub_shared::encoding::{Out, PublishedRef};
 use hubbub_shared::message_id::MessageId;
@@ -40,12 +41,10 @@ pub struct Durable {
     client: Option<Arc<Client>>,
     pending: Option<PendingCommand>,
     echo: bool,
-    origin: String,
     messages: Past,
     keys: Vec<Keys<'static>>,
     acks: Vec<Ack>,
-    /// The last number that the hub knows of the channel.
-    floor: u64,
+    /// The id of the first message. The transaction assigns it.
     first_id: MessageId,
     at: Stamp,
     /// What the disk has made of it.
@@ -66,12 +65,13 @@ struct Part {
     is_repeated: bool,
     first_seq: u64,
     first_id: MessageId,
+    /// The position of the durable message before them.
+    previous: u64,
 }
 
 impl Durable {
     /// Packs a run.
     pub fn new(
-        hub: &Hub,
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
         from: &ClientName,
@@ -79,19 +79,16 @@ impl Durable {
         acks: Vec<Ack>,
         at: Stamp,
     ) -> Durable {
-        let channels = &hub.channels;
-        let first_id = channels.history.next_id(at.unix_ms(), items.len());
+        let first_id = MessageId::default();
         Durable {
             channel: channel.clone(),
             from: from.clone(),
             client: publisher.client.cloned(),
             pending: publisher.pending(),
             echo: publisher.echo,
-            origin: channels.order.origin().map_or_else(|| hub.origin.clone(), |all| all.to_string()),
             messages: Past::pack(publisher.name, items, first_id, at.unix_ms()),
             keys: publisher.once.iter().map(Keys::to_owned).collect(),
             acks,
-            floor: if channels.order.origin().is_some() { channel.end().seq } else { channel.last_seq() },
             first_id,
             at,
             parts: Vec::new(),
@@ -127,7 +124,8 @@ impl Durable {
 
     /// Queues the run for the database writer.
     pub fn submit(self, server: &Server) -> Result<(), Refusal> {
-        let Some(store) = &server.store else {
+        let Some(store) = server.store.as_ref().filter(|_| server.hub.channels.tail.origin().is_some())
+        else {
             let message = format!("{} is kept on disk, and this server has no database", self.channel.name);
             return Err(Refusal::new(Code::Storage, message));
         };
@@ -142,7 +140,7 @@ impl Durable {
     fn deliver(&self, hub: &Hub, batch: &mut Batch) -> Result<(), Refusal> {
         hub.groups.notify_filled(&self.groups);
         let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
-        for Part { messages, is_repeated, first_seq, first_id } in &self.parts {
+        for Part { messages, is_repeated, first_seq, first_id, previous } in &self.parts {
             let (first_seq, first_id) = (*first_seq, *first_id);
             let keys: Vec<Keys<'_>> = self.keys.iter().filter_map(|keys| keys.within(messages)).collect();
             let publisher = Publisher {
@@ -153,17 +151,15 @@ impl Durable {
                 received: None,
                 once: &keys,
                 reach: Reach::Cluster,
-                committed: Some(Committed { first_seq, first_id, at: self.at }),
+                committed: Some(Committed { first_seq, first_id, at: self.at, previous: *previous }),
             };
-            let published = match is_repeated {
-                true => Published { first_seq, first_id, receivers: 0 },
-                false => {
-                    hub.channels.history.note_late(first_id, messages.len());
-                    deliver(hub, &self.channel, &publisher, &items[messages.clone()], batch)?
-                }
+            let published = if *is_repeated {
+                Published { first_seq, first_id, receivers: 0 }
+            } else {
+                deliver(hub, &self.channel, &publisher, &items[messages.clone()], batch)?
             };
             if !keys.is_empty() {
-                let taken = Taken { origin: hub.channels.order.origin().cloned(), published };
+                let taken = Taken { origin: hub.channels.tail.origin().cloned(), published };
                 let mut once = hub.once.lock();
                 keys.iter().for_each(|keys| {
                     let taken = Taken { published: published.after(keys.at), ..taken.clone() };
@@ -188,7 +184,7 @@ impl Durable {
         for Ack { n, id } in self.acks.iter().filter(|ack| part.contains(&ack.n)) {
             let published = published.after(n - part.start);
             let reply = PublishedRef {
-                origin: &self.origin,
+                origin: origin(hub),
                 seq: published.first_seq,
                 id: published.first_id,
                 subscribers: published.receivers,
@@ -218,17 +214,10 @@ impl Durable {
         Ok(found)
     }
 
-    /// The publisher, if it wants no echo and its messages may come from a shared database.
-    fn silent(&self, hub: &Hub) -> Option<&Arc<Client>> {
-        self.client.as_ref().filter(|_| !self.echo && hub.channels.order.origin().is_some())
-    }
-
     fn refuse(&self, refusal: &Refusal, hub: &Hub, batch: &mut Batch) {
         let (Some(client), Some(pending)) = (&self.client, &self.pending) else { return };
         pending.fail(refusal);
-        if self.silent(hub).is_some() {
-            self.channel.forget_no_echo(self.first_id);
-        }
+        hub.channels.tail.lock().remove_publisher(self.first_id);
         let mut acks = self.acks.iter().peekable();
         for n in 0..self.messages.len() {
             let id = acks.next_if(|ack| ack.n == n).and_then(|ack| ack.id.as_deref());
@@ -259,12 +248,13 @@ impl Job for Durable {
             save_channel(transaction, &self.channel, &self.channel.known(), hub)?;
         }
         let name = &self.channel.name;
-        let last_place = transaction.last_place_of(name)?;
-        if last_place >= self.first_id.place {
-            // Another thread or server committed a later id first. Ids must ascend with sequence numbers.
-            let history = &hub.channels.history;
-            self.first_id = history.next_id_after(last_place, self.at.unix_ms(), self.messages.len());
-        }
+        // The ids of a channel that has become durable must continue to ascend.
+        let (history, mut previous) = (&hub.channels.history, transaction.last_position()?);
+        history.observe(previous.max(transaction.last_place_of(name)?));
+        self.first_id = MessageId::durable(history.next_id(Now::read().unix_ms, self.messages.len()).place);
+        // A failover may have lost messages that were delivered. Their numbers are not used again.
+        let floor = self.channel.durable_seq();
+
         let mut repeated = self.repeated(transaction)?.into_iter().peekable();
         let mut parts: Vec<Part> = Vec::new();
         let mut known_until = 0;
@@ -273,16 +263,20 @@ impl Job for Durable {
         for (n, (_, record)) in self.messages.iter().enumerate() {
             if let Some((messages, taken)) = repeated.next_if(|(messages, _)| messages.start == n) {
                 known_until = messages.end;
-                let server = taken.server.unwrap_or(self.first_id.server);
+                let server = taken.server.unwrap_or(MessageId::DURABLE);
                 let first_id = MessageId { place: taken.place, server };
-                parts.push(Part { messages, is_repeated: true, first_seq: taken.seq, first_id });
+                parts.push(Part { messages, is_repeated: true, first_seq: taken.seq, first_id, previous });
             }
             if n < known_until {
                 continue;
             }
             let place = self.first_id.after(n).place;
-            let record = store::Record { place, ..as_stored(0, &self.origin, &record) };
-            let seq = transaction.append(name, self.floor, &record)?;
+            let record = store::Record {
+                place,
+                server: Some(MessageId::DURABLE),
+                ..as_stored(0, origin(hub), &record)
+            };
+            let seq = transaction.append(name, floor, &record)?;
             if !self.groups.is_empty() {
                 jobs.push(GroupJob::new(name, &store::Record { seq, ..record }, self.first_id.server));
             }
@@ -290,9 +284,16 @@ impl Job for Durable {
                 Some(last) => last.messages.end = n + 1,
                 None => {
                     let first_id = self.first_id.after(n);
-                    parts.push(Part { messages: n..n + 1, is_repeated: false, first_seq: seq, first_id });
+                    parts.push(Part {
+                        messages: n..n + 1,
+                        is_repeated: false,
+                        first_seq: seq,
+                        first_id,
+                        previous,
+                    });
                 }
             }
+            previous = place;
         }
         GroupJob::enqueue(transaction, &self.groups, &jobs)?;
         for part in parts.iter().filter(|part| !part.is_repeated) {
@@ -302,13 +303,15 @@ impl Job for Durable {
                     count: keys.count as u64,
                     seq: part.first_seq + keys.at as u64,
                     place: part.first_id.after(keys.at).place,
-                    server: None,
+                    server: Some(MessageId::DURABLE),
                 };
                 transaction.note_taken(name, &keys.stem, &taken, self.at.unix_ms())?;
             }
         }
-        if let Some(client) = self.silent(hub).filter(|_| parts.iter().any(|part| !part.is_repeated)) {
-            self.channel.expect_no_echo(self.first_id, self.first_id.after(self.messages.len() - 1), client);
+        if let Some(client) = self.client.clone().filter(|_| parts.iter().any(|part| !part.is_repeated)) {
+            let positions = self.first_id.place..self.first_id.after(self.messages.len()).place;
+            let publisher = LocalPublisher { positions, name: self.from.shared(), client, echo: self.echo };
+            hub.channels.tail.lock().add_publisher(publisher);
         }
         self.parts = parts;
         Ok(())
@@ -333,8 +336,8 @@ impl Job for Durable {
     }
 }
 
-/// Runs whose commit was not confirmed. If they are there, they are delivered after all. Otherwise subscribers would miss them,
-/// though their publisher is answered `ok` when it repeats them.
+/// Runs whose commit was not confirmed. If they were committed, they are delivered to the groups and the persistent sessions
+/// after all, which only the accepting server serves.
 pub struct Doubt(pub Vec<Durable>);
 
 impl Job for Doubt {
@@ -350,7 +353,14 @@ impl Job for Doubt {
         for run in &mut self.0 {
             run.parts.retain(|part| !part.is_repeated);
             let Some(first) = run.parts.first() else { continue };
-            if !transaction.has_own(&run.channel.name, first.first_id.place)? {
+            // After a rollback, another server may have used the same position.
+            let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
+                WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
+            let (position, at_ms) = (first.first_id.place, run.at.unix_ms());
+            if transaction
+                .query_opt(select, &[&position, &&*run.channel.name, &at_ms, &run.from.as_str()])?
+                .is_none()
+            {
                 run.parts.clear();
             }
         }
@@ -395,10 +405,15 @@ impl Job for Kept {
     }
 }
 
+/// Returns the `origin` of durable messages.
+fn origin(hub: &Hub) -> &str {
+    hub.channels.tail.origin().map_or(&hub.origin, |origin| origin)
+}
+
 /// Whether a shared database has all of a channel, so that no other server has to be asked.
 pub fn is_shared(name: &str, hub: &Hub) -> bool {
     let has_rule = || hub.channels.history.rule(name).is_some();
-    hub.channels.order.origin().is_some()
+    hub.channels.tail.origin().is_some()
         && hub.channels.find(name).map_or_else(has_rule, |channel| channel.is_durable())
 }
 

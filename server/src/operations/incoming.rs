@@ -1,4 +1,4 @@
-//! Publishes what applications have left in the shared database with `hubbub_publish`. [`crate::order`] finds it.
+//! Publishes what applications have left in the shared database with `hubbub_publish`. [`crate::watch`] finds it.
 //!
 //! One transaction locks the channels, removes the first of these messages and adds them to the history. So each is published
 //! once and in its order, whichever server does it, and whenever that dies. PostgreSQL has checked the application's rights.
@@ -57,7 +57,7 @@ impl Job for Incoming {
                 return log::warn!(channel = name; "a message in hubbub.incoming has no valid sender, and is dropped");
             };
             let publisher = Publisher::named(from.as_str(), Reach::Cluster);
-            runs.push(Durable::new(hub, channel, &publisher, &from, &[item(&record)], Vec::new(), at));
+            runs.push(Durable::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
         })?;
         runs.iter_mut().try_for_each(|run| run.write(transaction, hub))
     }

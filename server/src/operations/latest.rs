@@ -1,10 +1,11 @@
 //! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
 
 use super::context::{later, Asker, Outcome, Result};
-use super::replay::deliver;
+use super::replay::{deliver, Start};
 use crate::cluster::lists;
 use crate::store;
 use hubbub_hub::{Since, Subscription};
+use hubbub_shared::cursor::Cursor;
 use hubbub_shared::event::Message;
 use hubbub_store::Range;
 
@@ -15,6 +16,7 @@ use hubbub_store::Range;
 pub fn follow_latest(asker: Asker<'_>, new: Vec<Subscription>) -> Result<Outcome> {
     let (server, client) = (asker.server, asker.caller.client()?.clone());
     server.may_subscribe(&client, &new)?;
+    let position = Some(server.hub.channels.tail.lock().position());
     let cursor = server.hub.channels.history.next_id(asker.batch.now.unix_ms, 1);
     let names: Vec<String> = new.iter().map(|new| new.pattern.to_string()).collect();
 
@@ -53,10 +55,18 @@ pub fn follow_latest(asker: Asker<'_>, new: Vec<Subscription>) -> Result<Outcome
         }
         let mut latest: Vec<_> =
             latest.iter().zip(&new).filter_map(|(message, new)| Some((message.as_ref()?, new))).collect();
+        // The replay sends the durable messages that this server had not delivered yet.
+        latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
         latest.sort_by_key(|(message, _)| message.id);
         for (message, subscription) in latest {
             deliver(message, None, subscription.number, &client, &asker.server.hub, asker.batch);
         }
-        asker.server.follow(asker.caller, asker.id, new, Some((cursor, true)), asker.batch)
+        asker.server.follow(
+            asker.caller,
+            asker.id,
+            new,
+            Some(Start::Exactly(Cursor { id: cursor, position })),
+            asker.batch,
+        )
     })
 }

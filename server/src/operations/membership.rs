@@ -41,6 +41,8 @@ struct Request {
     max_groups: usize,
     max_owned: usize,
     since_ms: Option<i64>,
+    /// How far the id clock is ahead of the wall clock, in milliseconds.
+    id_lead_ms: i64,
 }
 
 /// The current rows of a [`Request`], and the backfills of its new groups.
@@ -93,6 +95,8 @@ impl Opening {
             max_groups: if is_limited { MAX_QUEUES - MAX_QUEUES_PER_ACCOUNT } else { MAX_QUEUES },
             max_owned: if is_limited { MAX_QUEUES_PER_ACCOUNT } else { usize::MAX },
             since_ms: self.since_ms,
+            id_lead_ms: server.hub.channels.history.clock_ms(asker.batch.now.unix_ms)
+                - asker.batch.now.unix_ms,
         };
         let (number, tenant) = (server.hub.channels.history.id(0).server, server.tenant_of(caller).id);
         later(asker, request.commit(engine, number, tenant), move |asker, rows| {
@@ -188,7 +192,7 @@ impl Request {
             groups::set_owner(sql, row.queue, owner)?;
             rows.push(Group { owner: self.owner.clone(), ..row });
         }
-        let (now_ms, mut backfills) = (Now::read().unix_ms, Vec::new());
+        let (now_ms, mut backfills) = (Now::read().unix_ms + self.id_lead_ms, Vec::new());
         for (pattern, name) in absent {
             let row = groups::create(sql, name, pattern.as_str(), owner, MessageId::place_at(now_ms))?;
             if let Some(since_ms) = self.since_ms {

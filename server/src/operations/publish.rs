@@ -265,7 +265,7 @@ impl Server {
     ) -> Result<Receipt, Refusal> {
         let publisher = Publisher::named(from.as_str(), Reach::Cluster);
         if channel.is_durable() {
-            let run = Durable::new(&self.hub, channel, &publisher, from, &[item], Vec::new(), batch.stamp);
+            let run = Durable::new(channel, &publisher, from, &[item], Vec::new(), batch.stamp);
             return Ok(run.commit(completes, self).boxed());
         }
 
@@ -340,8 +340,7 @@ impl Server {
             let tenant = || self.tenant_of(caller);
             let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
             if channel.is_durable() {
-                let run =
-                    Durable::new(&self.hub, &channel, &publisher, &caller.name, items, acks(), batch.stamp);
+                let run = Durable::new(&channel, &publisher, &caller.name, items, acks(), batch.stamp);
                 return run.submit(self).map(|()| Accepted::Committing);
             }
             deliver(&self.hub, &channel, &publisher, items, batch)?
@@ -402,7 +401,7 @@ pub fn publish_one(
     };
     Ok(published.map_or(Outcome::Later, |published| {
         let Published { first_seq: seq, first_id: id, receivers: subscribers } = published;
-        let common = server.hub.channels.order.origin().filter(|_| grant.channel.is_durable());
+        let common = server.hub.channels.tail.origin().filter(|_| grant.channel.is_durable());
         let origin = common.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
         Outcome::Reply(Reply::Published(PublishedReply { origin, seq, id, subscribers }))
     }))

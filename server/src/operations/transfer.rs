@@ -40,7 +40,7 @@ pub(super) fn page(call: Call<'_>, channel: String, limit: usize) -> Result<Outc
         let place = lists::place_after(after, &server.hub);
         let here = here.get_or_insert_with(|| lists::after(patterns.clone(), place));
         let here = here(&server.hub, &server.services, asker.batch)?.unwrap_or_default();
-        let look_up = LookUp::After { patterns: patterns.clone(), place };
+        let look_up = LookUp::After { patterns: patterns.clone(), place, position: after.place };
         let to = if is_about_all { server.cluster.everyone() } else { Asked::default() };
         let to = Asked { look_up: Some(look_up), ..to };
         let question = Question::After { patterns: vec![channel.clone()], id: after };
@@ -72,7 +72,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
         return Err(Refusal::new(Code::Storage, message));
     }
     batch.worked(raw.len());
-    let latest = MessageId::place_at(batch.now.unix_ms + 1);
+    let latest = MessageId::place_at(server.hub.channels.history.clock_ms(batch.now.unix_ms) + 1);
     messages.iter().try_for_each(|message| check(message, latest))?;
     for message in &messages {
         let headers = message.headers.as_ref().and_then(|headers| serde_json::to_string(headers).ok());

@@ -89,8 +89,10 @@ pub enum LookUp {
     After {
         /// The channels and patterns.
         patterns: Vec<Pattern>,
-        /// The place.
+        /// The place after which non-durable messages are read.
         place: u64,
+        /// The position after which durable messages are read.
+        position: u64,
     },
     /// Add messages of an earlier time. The answer is how many were new.
     Import(Import),
@@ -158,6 +160,9 @@ pub struct Page {
     /// Whether a server has one of the channels, even if it has no messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_known: bool,
+    /// The last position of a durable message, if the database was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub head: Option<u64>,
 }
 
 /// Bytes of messages in a page, roughly. A guess: pages of some servers come at a time.
@@ -201,16 +206,17 @@ impl Page {
 
     /// Joins the pages of several sources. It covers only what all of them cover.
     pub fn join(pages: impl IntoIterator<Item = Page>) -> Page {
-        let (mut messages, mut until, mut is_known) = (Vec::new(), None, false);
+        let (mut messages, mut until, mut is_known, mut head) = (Vec::new(), None, false, None);
         for page in pages {
             is_known |= page.is_known;
+            head = head.max(page.head);
             until = [until, page.until].into_iter().flatten().min();
             messages.extend(page.messages);
         }
         messages.retain(|message: &Message| until.is_none_or(|until| message.id <= Some(until)));
         messages.sort_by_key(|message| message.id);
         messages.dedup_by_key(|message| message.id);
-        Page { messages, until, is_known }
+        Page { messages, until, is_known, head }
     }
 }
 

@@ -9,6 +9,7 @@ use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
+use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Adds, Error, Range, Reader, Record, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -131,7 +132,7 @@ pub fn message(channel: &str, record: &Record<'_>, server: u16) -> Option<Messag
 }
 
 /// The answer, as JSON.
-fn find(reader: &dyn Reader, what: &LookUp, server: u16) -> Result<String, Error> {
+fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, Error> {
     let message = |(channel, record): (&str, Record<'_>)| {
         // Each server tells of all others, so in a shared database such events are there once for each.
         let is_foreign = record.server.is_some() && is_servers_own(channel);
@@ -155,7 +156,7 @@ fn find(reader: &dyn Reader, what: &LookUp, server: u16) -> Result<String, Error
             let size = |(_, record): (&str, Record<'_>)| (id(&record, server), record.bytes() as usize);
             let retained = window.map(|window| window.retained(page.iter().map(size)));
             let is_wanted = |(_, record): &(&str, Record<'_>)| {
-                since.covers(record.seq, record.place)
+                since.covers(record.seq, record.place, record.at_ms)
                     && retained.as_ref().is_none_or(|retained| retained.contains(&id(record, server)))
             };
             let messages: Vec<_> = page.iter().filter(is_wanted).filter_map(message).collect();
@@ -163,20 +164,18 @@ fn find(reader: &dyn Reader, what: &LookUp, server: u16) -> Result<String, Error
             let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
             serde_json::to_string(&Some(reply).filter(|reply| !reply.messages.is_empty()))
         }
-        LookUp::After { patterns, place } => {
+        LookUp::After { patterns, place, position } => {
+            let head = Some(history::last_position(reader)?);
             let names: Option<Vec<&str>> =
                 patterns.iter().map(|pattern| (!pattern.is_wild()).then_some(pattern.as_str())).collect();
             let is_wanted = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
-            let page = reader.replay(*place, names.as_deref(), &mut { is_wanted }, PAGE, PAGE_BYTES)?;
+            let (after, position, names) = (Some(*place), *position, names.as_deref());
+            let query = Query { after, position, names, accept: &is_wanted, most: PAGE, bytes: PAGE_BYTES };
+            let page = history::read(reader, &query)?;
             let messages: Vec<_> = page.iter().filter_map(message).collect();
             // Whichever server the last message is from, all others of its place come before this id.
-            let until = |(_, record): (&str, Record<'_>)| MessageId { place: record.place, server: u16::MAX };
-            let last = page.iter().next_back().map(until);
-            serde_json::to_string(&Page {
-                messages,
-                until: last.filter(|_| page.has_more()),
-                is_known: false,
-            })
+            let until = page.resume_after().map(|place| MessageId { place, server: u16::MAX });
+            serde_json::to_string(&Page { messages, until, is_known: false, head })
         }
         // This is written.
         LookUp::Import(_) => return Ok("null".to_owned()),

@@ -20,7 +20,6 @@ pub use saver::{as_stored, save_channel};
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
-use hubbub_hub::order::End;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{memory, Batch, Hub, Restored, Retention, Topic};
 use hubbub_shared::refusal::Refusal;
@@ -73,7 +72,7 @@ type Read = Box<dyn FnOnce(&mut dyn Reader) -> Then + Send>;
 
 /// Gives the hub what earlier runs of the server left in the database. Call it before any client comes.
 pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
-    let (reader, last_place) = (database.reader()?, database.last_place());
+    let (mut reader, last_place) = (database.reader()?, database.last_place());
     let server = database.server();
     hub.channels.history.resume(server, last_place);
     let mut left_out = 0;
@@ -104,10 +103,9 @@ pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> 
         });
         left_out += usize::from(!restored);
     })?;
-    hub.channels.order.begin(database.origin());
-    database.watch()?.ends(0, &mut |name, last| {
-        hub.channels.begin_at(name, End { seq: last.seq, place: last.place });
-    })?;
+    let position = store::repository::history::last_position(&mut *reader)?;
+    hub.channels.history.observe(position);
+    hub.channels.tail.start(database.origin(), position);
     if left_out > 0 {
         log::warn!(channels = left_out; "there is no room for all channels of the database");
     }

@@ -3,6 +3,7 @@
 //! Until the copy is complete, the target is marked, so that no server starts on it and an interrupted copy can be repeated.
 
 use crate::migrations::TABLES;
+use crate::repository::history::{self, Query};
 use crate::{
     Adds, Channel, Database, Durability, Error, Kind, Reader, Record, Sql, Sqlite, ToParam, Transaction,
 };
@@ -43,7 +44,7 @@ pub fn copy(
     lists.channels(&mut |channel| {
         if result.is_ok() {
             copied.channels += 1;
-            result = copy_channel(&*reader, from.server(), &channel, to, &mut |messages| {
+            result = copy_channel(&mut *reader, from.server(), &channel, to, &mut |messages| {
                 copied.messages += messages;
                 progress(copied.messages, total.max(copied.messages));
             });
@@ -98,7 +99,7 @@ fn begin(sql: &mut dyn Transaction, source: &str) -> Result<(), Error> {
 }
 
 fn copy_channel(
-    reader: &dyn Reader,
+    reader: &mut dyn Reader,
     source_server: u16,
     channel: &Channel<'_>,
     to: &mut dyn Database,
@@ -107,8 +108,11 @@ fn copy_channel(
     let name = channel.name;
     let mut next = Some(0);
     while let Some(after) = next {
-        let page = reader.replay(after, Some(&[name]), &mut |_| true, PAGE, PAGE_BYTES)?;
-        next = page.iter().next_back().filter(|_| page.has_more()).map(|(_, last)| last.place);
+        let (names, accept) = (Some(&[name][..]), &|channel: &str| channel == name);
+        let query =
+            Query { after: Some(after), position: after, names, accept, most: PAGE, bytes: PAGE_BYTES };
+        let page = history::read(reader, &query)?;
+        next = page.resume_after();
 
         let mut transaction =
             to.begin(Durability::Soon, &[Adds { channel: name.to_owned(), keys: Vec::new() }])?;

@@ -42,7 +42,7 @@ pub use page::Page;
 pub use postgres::{Address, Postgres};
 pub use sql::{Param, Row, Sql, ToParam, Value};
 pub use sqlite::{check, Report, Sqlite, SqliteReader};
-pub use traits::{Adds, Database, Durability, End, Promise, Range, Reader, Transaction, Watch};
+pub use traits::{Adds, Database, Durability, Promise, Range, Reader, Transaction, Watch};
 
 /// A message.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -12,6 +12,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/005_attachments.sql"),
     include_str!("../migrations/006_groups.sql"),
     include_str!("../migrations/007_mqtt.sql"),
+    include_str!("../migrations/008_positions.sql"),
     // Append here.
 ];
 

@@ -1,6 +1,7 @@
 //! Messages copied out of the database, in one buffer. Filled by every [`crate::Reader`].
 
 use crate::{Payload, Record};
+use std::convert::Infallible;
 
 /// Some messages, the oldest first.
 #[derive(Debug, Default, Clone)]
@@ -11,6 +12,8 @@ pub struct Page {
     /// With a number that the reader knows them by. A page has few.
     origins: Vec<(i64, Box<str>, Option<u16>)>,
     pub(crate) has_more: bool,
+    /// The last place that it covers, if that is not the one of its last message.
+    end: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -58,6 +61,49 @@ impl Page {
     /// Whether the limits left out some that were asked for.
     pub fn has_more(&self) -> bool {
         self.has_more
+    }
+
+    /// Returns the place after which the next page starts, or `None` if there is none. For pages that were read forwards.
+    pub fn resume_after(&self) -> Option<u64> {
+        self.end.or(self.entries.last().map(|entry| entry.place)).filter(|_| self.has_more)
+    }
+
+    /// Records the last place that it covers, or `None` if there are no later messages.
+    pub(crate) fn end_at(&mut self, end: Option<u64>) {
+        (self.has_more, self.end) = (end.is_some(), end);
+    }
+
+    /// Merges two pages that were read forwards. The result covers what both cover.
+    pub(crate) fn merge(first: Page, second: Page) -> Page {
+        if first.is_empty() && !first.has_more {
+            return second;
+        }
+        let end = first.resume_after().into_iter().chain(second.resume_after()).min();
+        let mut all: Vec<_> = first.iter().chain(second.iter()).collect();
+        all.retain(|(_, record)| end.is_none_or(|end| record.place <= end));
+        all.sort_by_key(|(_, record)| record.place);
+
+        let mut page = Page::default();
+        all.iter().for_each(|(channel, record)| page.append(channel, record));
+        page.end_at(end);
+        page
+    }
+
+    /// Appends a message, without limits.
+    pub(crate) fn append(&mut self, channel: &str, record: &Record<'_>) {
+        let Record { place, seq, origin, server, at_ms, from, payload, headers, reply } = *record;
+        let known = self.origins.iter().rposition(|known| (&*known.1, known.2) == (origin, server));
+        let found = Found {
+            place,
+            seq,
+            at_ms,
+            origin: known.unwrap_or(self.origins.len()) as i64,
+            is_json: matches!(payload, Payload::Json(_)),
+            texts: [Some(from), headers, reply, Some(payload.raw())],
+        };
+        let channel = self.add_channel(channel);
+        let Ok(_) = self
+            .push(&found, channel, (usize::MAX, usize::MAX), || Ok::<_, Infallible>((origin.into(), server)));
     }
 
     fn record(&self, entry: &Entry) -> Record<'_> {

@@ -38,15 +38,6 @@ pub struct Adds {
     pub keys: Vec<(String, std::ops::Range<u64>)>,
 }
 
-/// The end of a channel whose messages all servers number together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct End {
-    /// The number of the last message.
-    pub seq: u64,
-    /// Its place.
-    pub place: u64,
-}
-
 /// The writing side of a database. A server has one.
 pub trait Database: Send {
     /// The number of this server, for the ids of its messages. It was chosen at random when the server first came.
@@ -88,14 +79,13 @@ pub trait Transaction: Sql {
     /// last that the hub knows. `record.seq` is ignored. If the place is there already, because this is a retry, nothing is
     /// added, and the number is that of the first time.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
+    /// Takes the commit lock of durable messages, and returns the last position. Adding a message with the server number
+    /// `MessageId::DURABLE` advances it.
+    fn last_position(&mut self) -> Result<u64, Error>;
     /// The place of a channel's last message, or 0. A new one must have a later place.
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error>;
     /// Makes the common sequence numbers of a channel continue after `seq`, unless they have begun.
     fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
-    /// Whether a message of this server is there, after its commit has ended in [`crate::Kind::Unsure`].
-    fn has_own(&mut self, _channel: &str, _place: u64) -> Result<bool, Error> {
-        Ok(false)
-    }
     /// Adds a message to a recent channel. It has its number already. Does nothing if the place is there.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
     /// Adds a message of an earlier time, such as from an export. If another one has its place, it gets the next free
@@ -169,8 +159,6 @@ pub trait Reader: Sql + Send {
         most: usize,
         bytes: usize,
     ) -> Result<Page, Error>;
-    /// The next messages of a channel that servers number together, after a place.
-    fn follow(&self, channel: &str, after: u64, most: usize, bytes: usize) -> Result<Page, Error>;
     /// Returns whether a channel is stored as durable. An unknown channel is not.
     fn is_durable(&self, channel: &str) -> Result<bool, Error>;
     /// How many messages all channels have.
@@ -204,8 +192,6 @@ pub trait Watch: Send {
     fn wait(&mut self, most: Duration) -> Result<(), Error>;
     /// The channels of the first messages that applications have published, if this server is to take them.
     fn incoming(&mut self, most: usize) -> Result<Vec<String>, Error>;
-    /// Calls `each` for every channel that servers number together and whose last message is at or after a place.
-    fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error>;
     /// What a commit survives right now.
     fn promise(&mut self) -> Result<Promise, Error>;
 }

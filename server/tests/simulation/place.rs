@@ -294,7 +294,7 @@ impl World {
             self.close_end(wire, side);
         }
         let mut batch = Batch::new(now);
-        server.cluster.peers.send_heartbeat(server.cluster.clock_us(now), &mut batch);
+        server.cluster.peers.send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut batch);
         self.hand_over(place, batch);
         let load = Load {
             clients: server.hub.clients.count() as u32,

@@ -11,6 +11,7 @@ mod failover;
 mod moving;
 mod order;
 mod publishing;
+mod resuming;
 mod sharing;
 mod trouble;
 

@@ -65,15 +65,20 @@ fn a_message_whose_answer_is_cut_off_is_kept_heard_and_done_once() {
     let Some(server) = postgres::shared() else { return };
     let url = server.database().replace(&server.port().to_string(), &cutting(server, "scissors").to_string());
     let hub = on(&url, hub::builder()).start();
-    let readers = ["logs.shop", "logs.shop group=workers ack=on in_flight=9"].map(|to| subscriber(&hub, to));
+    let mut readers =
+        ["logs.shop", "logs.shop group=workers ack=on in_flight=9"].map(|to| subscriber(&hub, to));
     let mut bob = hub.client(Encoding::Json);
     insist(&mut bob, "first");
+    // Otherwise its claim may share the commit that is cut off, and the job waits for the end of that lease.
+    for reader in &mut readers {
+        assert_eq!(reader.event().get("data"), "first");
+    }
     let mut publish = keyed("second");
     publish["headers"] = serde_json::json!({"title": "scissors"});
     assert!(bob.ask_object(publish).refusal().1.contains("may be stored or not"));
     assert_eq!([insist(&mut bob, "second"), insist(&mut bob, "third")], [2, 3]);
     for mut reader in readers {
-        assert_eq!([0; 3].map(|_| reader.event().get("data").clone()), ["first", "second", "third"]);
+        assert_eq!([0; 2].map(|_| reader.event().get("data").clone()), ["second", "third"]);
     }
     assert_eq!(history(&hub, "logs.shop"), ["first", "second", "third"]);
 }

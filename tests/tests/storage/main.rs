@@ -6,6 +6,7 @@ mod access;
 mod attachments;
 mod conformance;
 mod copies;
+mod cursors;
 mod disk;
 mod exports;
 mod groups;

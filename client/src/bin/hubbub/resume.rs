@@ -5,7 +5,7 @@ use crate::connect::state_folder;
 use crate::exit::{Exit, Failure};
 use crate::files;
 use crate::output::aside;
-use hubbub_client::{Gap, Message, MessageId, Since};
+use hubbub_client::{Cursor, Gap, Message, Since};
 use hubbub_shared::names::ClientName;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -49,7 +49,8 @@ pub struct Place {
     /// No other run may use the same name.
     lock: File,
     since: Option<Since>,
-    newest: Option<MessageId>,
+    /// The cursor at which this run has started.
+    resumed_at: Option<Cursor>,
     seen: Seen,
     /// What the last run had seen of those channels from which nothing new has come yet.
     before: HashMap<(String, String), u64>,
@@ -111,7 +112,6 @@ impl Place {
         };
         let since =
             saved.as_ref().map(|saved| saved.since.parse::<Since>()).transpose().map_err(|e| failed(&e))?;
-        let newest = saved.as_ref().and_then(|saved| saved.since.parse().ok());
         let (mut seen, mut before) = (Seen::new(), HashMap::new());
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
             seen.insert((channel.clone(), origin.clone()), Last { seq, turn: 0 });
@@ -121,7 +121,7 @@ impl Place {
             path,
             lock,
             since,
-            newest,
+            resumed_at: since.and_then(Since::cursor),
             seen,
             before,
             turn: 0,
@@ -134,7 +134,7 @@ impl Place {
         })
     }
 
-    /// Where this run starts; `None` at the first one.
+    /// Where a subscription resumes; `None` before the first run.
     pub fn since(&self) -> Option<Since> {
         self.since
     }
@@ -152,10 +152,13 @@ impl Place {
             return Comes::Next;
         }
         let key = (message.channel.clone(), message.origin.clone());
+        // After the database is restored from a backup, `seq` repeats, but positions do not.
+        let durable_id = message.id.filter(|id| id.position().is_some());
+        let is_new = self.resumed_at.zip(durable_id).is_some_and(|(cursor, id)| cursor.precedes(id));
         match self.before.get(&key) {
-            Some(seq) if message.seq <= *seq => Comes::Again,
+            Some(seq) if message.seq <= *seq && !is_new => Comes::Again,
             Some(seq) => {
-                let missed = message.seq - seq - 1;
+                let missed = message.seq.saturating_sub(seq + 1);
                 self.before.remove(&key);
                 match missed {
                     0 => Comes::Next,
@@ -193,7 +196,9 @@ impl Place {
     fn count(&mut self, message: Message) {
         self.taken += 1;
         self.turn += 1;
-        self.newest = self.newest.max(message.id);
+        if let Some(id) = message.id {
+            self.since = Some(Cursor::advance(self.since.and_then(Since::cursor), id).into());
+        }
         self.is_changed = true;
         self.seen.insert((message.channel, message.origin), Last { seq: message.seq, turn: self.turn });
         if self.seen.len() > 2 * MAX_SEEN {
@@ -226,7 +231,7 @@ impl Place {
             return;
         }
         self.forget();
-        let since = self.newest.map(Since::from).or(self.since).map(|since| since.to_string());
+        let since = self.since.map(|since| since.to_string());
         let seen =
             self.seen.iter().map(|((channel, origin), last)| (channel.clone(), origin.clone(), last.seq));
         let saved = Saved { since: since.unwrap_or_default(), seen: seen.collect() };
@@ -272,7 +277,7 @@ mod tests {
     use super::*;
 
     fn message(channel: &str, seq: u64) -> Message {
-        let id = MessageId { place: seq, server: 1 };
+        let id = hubbub_client::MessageId { place: seq, server: 1 };
         serde_json::from_value(serde_json::json!({
             "channel": channel, "from": "bob", "seq": seq, "origin": "a-1", "at": "T", "id": id, "data": 1,
         }))

@@ -34,8 +34,6 @@ use std::sync::{Arc, OnceLock};
 const STEPS: usize = 8;
 /// A channel with so few new messages is quiet: they are kept even if the log is as long as it may be. A guess.
 pub const FEW: u64 = 4;
-/// Runs of durable channels whose delay is remembered. A guess at some minutes.
-const MAX_LATE: usize = 4_096;
 /// Channels that get a second chance before their past is dropped. It bounds the time of one publish. A guess.
 const MAX_STEPS: usize = 64;
 
@@ -54,11 +52,11 @@ pub enum Since {
 
 impl Since {
     /// Whether it includes a message.
-    pub fn covers(self, seq: u64, place: u64) -> bool {
+    pub fn covers(self, seq: u64, place: u64, at_ms: i64) -> bool {
         match self {
             Since::Start => true,
             Since::AfterSeq(after) => seq > after,
-            Since::Time(from) => place >= MessageId::place_at(from),
+            Since::Time(from) => at_ms >= from,
             Since::AfterId(id) => place > id.place,
         }
     }
@@ -100,9 +98,6 @@ pub struct History {
     changed: Mutex<VecDeque<Arc<Channel>>>,
     /// Channels that were deleted, with when that was, in milliseconds since 1970.
     deleted: Mutex<Vec<(Arc<str>, i64)>>,
-    /// Messages of durable channels that others with later ids have overtaken: the first and the last place, and the last
-    /// place of all when they were delivered.
-    late: Mutex<VecDeque<[u64; 3]>>,
 }
 
 impl History {
@@ -117,7 +112,7 @@ impl History {
             with_past: Mutex::new(Turns::new(|channel| &channel.past_turn)),
             past_bytes: AtomicIsize::new(0),
             last_place: AtomicU64::new(0),
-            server: AtomicU32::new(fastrand::u32(..=u32::from(u16::MAX))),
+            server: AtomicU32::new(fastrand::u32(1..=u32::from(u16::MAX))),
             rules: OnceLock::new(),
             stored_retention: Mutex::default(),
             is_saved: AtomicBool::new(false),
@@ -125,7 +120,6 @@ impl History {
             call: OnceLock::new(),
             changed: Mutex::default(),
             deleted: Mutex::default(),
-            late: Mutex::default(),
         }
     }
 
@@ -183,10 +177,15 @@ impl History {
         }
     }
 
-    /// The same, after a place that another server has used.
-    pub fn next_id_after(&self, place: u64, at_ms: i64, messages: usize) -> MessageId {
-        self.last_place.fetch_max(place, Ordering::Relaxed);
-        self.next_id(at_ms, messages)
+    /// Advances the id clock to a place that another server or the database has used. Returns the greatest place seen before.
+    #[inline]
+    pub fn observe(&self, place: u64) -> u64 {
+        self.last_place.fetch_max(place, Ordering::Relaxed)
+    }
+
+    /// Reads the id clock, in milliseconds since the Unix epoch. No id seen here is later.
+    pub fn clock_ms(&self, now_ms: i64) -> i64 {
+        now_ms.max(self.id(self.last_place.load(Ordering::Relaxed)).unix_ms())
     }
 
     /// The id of a message of this server.
@@ -300,24 +299,6 @@ impl History {
         let mut deleted = self.deleted.lock();
         names.append(&mut deleted);
         *deleted = names;
-    }
-
-    /// Messages of a durable channel are delivered only now.
-    pub fn note_late(&self, first: MessageId, messages: usize) {
-        let (newest, last) = (self.last_place.load(Ordering::Relaxed), first.after(messages).place - 1);
-        if newest > last {
-            let mut late = self.late.lock();
-            late.push_back([first.place, last, newest]);
-            if late.len() > MAX_LATE {
-                late.pop_front();
-            }
-        }
-    }
-
-    /// Messages before a place that may have been delivered after it: their first and last places.
-    pub fn late(&self, place: u64) -> Vec<(u64, u64)> {
-        let is_late = |[first, _, delivered]: &&[u64; 3]| *first <= place && place <= *delivered;
-        self.late.lock().iter().filter(is_late).map(|[first, last, _]| (*first, *last)).collect()
     }
 
     /// Whether there is a database, which may know channels that are not in memory.

@@ -132,6 +132,12 @@ impl<'a> Stored<'a> {
         u64::from_le_bytes(*self.bytes[PLACE..].first_chunk().expect("a record starts with a header"))
     }
 
+    /// When it was accepted, in milliseconds since the Unix epoch.
+    #[inline]
+    pub fn at_ms(self) -> i64 {
+        i64::from_le_bytes(*self.bytes[AT..].first_chunk().expect("a record starts with a header"))
+    }
+
     /// Whether the message was too long to be remembered.
     pub fn is_missing(self) -> bool {
         self.bytes[FLAGS] & IS_MISSING != 0
@@ -160,8 +166,7 @@ impl<'a> Stored<'a> {
             headers: Some(headers).filter(|text| !text.is_empty()),
             reply: Some(reply).filter(|text| !text.is_empty()).map(Into::into),
         };
-        let at_ms = i64::from_le_bytes(*self.bytes[AT..].first_chunk().expect("8 of 33"));
-        Record { place: self.place(), at_ms, from, item }
+        Record { place: self.place(), at_ms: self.at_ms(), from, item }
     }
 }
 

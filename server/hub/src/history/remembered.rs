@@ -73,11 +73,6 @@ impl Remembered {
         first
     }
 
-    /// The messages that were just added are on disk already, and so is everything before.
-    pub fn committed(&mut self, last_seq: u64) {
-        (self.kept_seq, self.is_on_disk) = (last_seq, true);
-    }
-
     /// A position before which nothing is wanted any more.
     pub fn wanted_from(&self) -> Position {
         self.marks[0]
@@ -182,7 +177,7 @@ fn newest<'a>(
     }
     for stored in records {
         texts += stored.texts();
-        if !since.covers(seq, stored.place()) {
+        if !since.covers(seq, stored.place(), stored.at_ms()) {
             return (found, End::Found);
         }
         if texts > keep.bytes || found.len() == keep.messages {

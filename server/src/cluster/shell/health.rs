@@ -37,7 +37,7 @@ pub(super) async fn send_heartbeats(shell: Arc<Shell>) {
             }
         }
         let mut batch = Batch::new(now);
-        shell.servers.peers.send_heartbeat(shell.servers.clock_us(now), &mut batch);
+        shell.servers.peers.send_heartbeat(&shell.writer.hub, shell.servers.clock_us(now), &mut batch);
         shell.writer.finish(batch).await;
         let load = load(&shell, per_mille as u16, now);
         shell.servers.set_load(load);

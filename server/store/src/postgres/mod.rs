@@ -1,8 +1,7 @@
 //! The database that all servers of a cluster share, in PostgreSQL.
 //!
-//! The messages of durable channels have one order. Whoever adds some holds the channel's row until they are committed, so the
-//! numbers have no holes, and a later message has a later place. Rows are locked in the order of their ids: otherwise two
-//! servers could wait for each other.
+//! Durable messages have one order. A transaction that adds some holds the row of `durable_position` and those of its channels
+//! until it commits. To avoid deadlocks, it locks the former first, and the channels in the order of their ids.
 //!
 //! Advisory locks have the class 7411. A server holds that of its number as long as it is connected. -1 is for changing the
 //! tables, -2 for deleting old messages, and -3 for publishing what comes from applications.
@@ -58,7 +57,7 @@ impl Postgres {
         schema::upgrade(&mut connection)?;
         let insert = "INSERT INTO hubbub.server (number, name)
             SELECT number, $1 FROM (
-                SELECT (random() * 65535)::integer AS number, n
+                SELECT 1 + (random() * 65534)::integer AS number, n
                 FROM generate_series(1, 100) AS n) AS candidate
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
@@ -136,7 +135,7 @@ impl Database for Postgres {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(PostgresReader::new(self.address.clone(), self.server, self.origin.clone())))
+        Ok(Box::new(PostgresReader::new(self.address.clone(), self.server)))
     }
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {

@@ -23,7 +23,6 @@ pub struct PostgresReader {
     connection: RefCell<Option<Connection>>,
     failed: Cell<Option<Instant>>,
     server: i32,
-    origin: String,
 }
 
 /// The columns of a message: a page needs them in this order.
@@ -35,8 +34,8 @@ macro_rules! columns {
 }
 
 impl PostgresReader {
-    pub fn new(address: Address, server: i32, origin: String) -> PostgresReader {
-        PostgresReader { address, connection: RefCell::new(None), failed: Cell::new(None), server, origin }
+    pub fn new(address: Address, server: i32) -> PostgresReader {
+        PostgresReader { address, connection: RefCell::new(None), failed: Cell::new(None), server }
     }
 
     fn rows(&self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
@@ -183,29 +182,6 @@ impl Reader for PostgresReader {
             }
         }
         page.end_between_places();
-        Ok(page)
-    }
-
-    fn follow(&self, channel: &str, after: u64, most: usize, bytes: usize) -> Result<Page, Error> {
-        let select = concat!(
-            "SELECT ",
-            columns!(),
-            " FROM (
-                SELECT message.*, sum(bytes) OVER (ORDER BY place) - bytes AS earlier FROM (
-                    SELECT * FROM hubbub.message WHERE channel = (SELECT id FROM hubbub.channel WHERE name = $1)
-                    AND place > $2 AND origin = (SELECT id FROM hubbub.origin WHERE name = $3) ORDER BY place LIMIT $4
-                ) AS message
-            ) AS message JOIN hubbub.origin ON origin.id = message.origin WHERE earlier <= $5 ORDER BY place"
-        );
-        let limits = (signed(most as u64 + 1), signed(bytes as u64));
-        let rows = self.rows(select, &[&channel, &signed(after), &self.origin, &limits.0, &limits.1])?;
-        let mut page = Page::default();
-        let name = page.add_channel(channel);
-        for row in &rows {
-            if !self.push(&mut page, row, name, (most, bytes)) {
-                break;
-            }
-        }
         Ok(page)
     }
 

@@ -9,6 +9,7 @@ use crate::repository::queue::{NewJob, QueueId};
 use crate::{
     Adds, Channel, Durability, Error, Kind, Param, Payload, Record, Sql, Taken, ToParam, Transaction,
 };
+use hubbub_shared::message_id::MessageId;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use tokio_postgres::types::ToSql;
@@ -28,6 +29,8 @@ pub struct PostgresTransaction<'a> {
     later: Vec<(&'static str, Values)>,
     /// Read together with the locks, so that a publish needs no further round trip.
     groups_version: i64,
+    /// The last position of a durable message, once its row is locked, and whether the commit has to store it.
+    position: Option<(u64, bool)>,
     is_over: bool,
 }
 
@@ -55,6 +58,7 @@ struct Collected {
 const LOCK: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept FROM hubbub.channel WHERE name = ANY($1)
     ORDER BY id FOR UPDATE";
+const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position WHERE $1 FOR UPDATE";
 const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const SOON: &str = "SET LOCAL synchronous_commit = off";
@@ -79,6 +83,7 @@ impl<'a> PostgresTransaction<'a> {
             new: Collected::default(),
             later: Vec::new(),
             groups_version: 0,
+            position: None,
             is_over: false,
         };
         let mut missing = this.lock(durability, adds)?;
@@ -113,6 +118,7 @@ impl<'a> PostgresTransaction<'a> {
         let mut first: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
             (if durability == Durability::Disk { ON_DISK } else { SOON }, Vec::new()),
+            (LOCK_POSITION, vec![Box::new(durability == Durability::Disk && !names.is_empty())]),
             (LOCK, vec![Box::new(names.clone())]),
             ("SELECT groups_version FROM hubbub.hub", Vec::new()),
         ];
@@ -120,6 +126,8 @@ impl<'a> PostgresTransaction<'a> {
         let mut found = self.connection.together(&first)?.into_iter().skip(2);
         self.channels.clear();
         self.taken.clear();
+        self.position =
+            found.next().unwrap_or_default().first().map(|row| (row.get::<_, i64>(0) as u64, false));
         self.know(&found.next().unwrap_or_default());
         self.groups_version =
             found.next().unwrap_or_default().first().map_or(-1, |row| row.get::<_, i32>(0).into());
@@ -270,10 +278,12 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn has_own(&mut self, channel: &str, place: u64) -> Result<bool, Error> {
-        let id = self.channel(channel)?.id;
-        let select = "SELECT 1 FROM hubbub.message WHERE channel = $1 AND place = $2 AND server = $3";
-        Ok(!self.connection.rows(select, &[&id, &(place as i64), &self.server])?.is_empty())
+    fn last_position(&mut self) -> Result<u64, Error> {
+        if self.position.is_none() {
+            let row = self.connection.one(LOCK_POSITION, &[&true])?;
+            self.position = Some((row.get::<_, i64>(0) as u64, false));
+        }
+        Ok(self.position.map_or(0, |(position, _)| position))
     }
 
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
@@ -281,6 +291,9 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
+        if record.server == Some(MessageId::DURABLE) && record.place > self.last_position()? {
+            self.position = Some((record.place, true));
+        }
         let (origin, server) = (self.origin(record.origin)?, record.server.map_or(self.server, i32::from));
         let (is_json, payload) = columns(record.payload);
         let (place, bytes) = (record.place as i64, i32::try_from(record.bytes()).unwrap_or(i32::MAX));
@@ -456,6 +469,10 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
+        if let Some((position, true)) = self.position {
+            self.later
+                .push(("UPDATE hubbub.durable_position SET position = $1", vec![Box::new(position as i64)]));
+        }
         let committed = self.now("COMMIT", Vec::new());
         let unsure = |why: &str| {
             let message = format!("PostgreSQL has not said whether it has kept the last messages: {why}");

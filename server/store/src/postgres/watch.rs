@@ -1,9 +1,9 @@
-//! Looks at what others do in PostgreSQL, over a connection of its own: applications, other servers, replicas. It never
+//! Looks at what others do in PostgreSQL, over a connection of its own: applications and replicas. It never
 //! writes, so it answers while commits wait.
 
 use super::address::Address;
 use super::connection::Connection;
-use crate::{End, Error, Promise, Watch};
+use crate::{Error, Promise, Watch};
 use std::time::Duration;
 
 /// The connection that listens.
@@ -49,15 +49,6 @@ impl Watch for PostgresWatch {
         let is_in_charge = self.is_in_charge;
         let rows = self.connection()?.rows(select, &[&(most as i64), &is_in_charge])?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
-    }
-
-    fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error> {
-        let select = "SELECT name, last_seq, last_place FROM hubbub.channel
-            WHERE name IS NOT NULL AND last_place >= $1 AND last_seq > 0";
-        for row in self.connection()?.rows(select, &[&(after as i64)])? {
-            each(row.get(0), End { seq: row.get::<_, i64>(1) as u64, place: row.get::<_, i64>(2) as u64 });
-        }
-        Ok(())
     }
 
     fn promise(&mut self) -> Result<Promise, Error> {

@@ -3,6 +3,7 @@
 pub mod attachment;
 mod feed;
 pub mod groups;
+pub mod history;
 pub mod inbox;
 pub mod peers;
 pub mod queue;

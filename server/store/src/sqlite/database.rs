@@ -130,7 +130,7 @@ impl Sqlite {
             FROM channel WHERE active = (SELECT max(active) FROM channel)), 0)) FROM server, hub WHERE slot = ?1";
         let insert =
             "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
-            WHERE number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";
+            WHERE number <> 0 AND number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";
         loop {
             let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64));
             let found = connection

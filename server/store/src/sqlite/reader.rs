@@ -190,25 +190,6 @@ impl Reader for SqliteReader {
         })
     }
 
-    fn follow(&self, channel: &str, after: u64, most: usize, bytes: usize) -> Result<Page, Error> {
-        self.read(|connection| {
-            let mut page = Page::default();
-            let name = page.add_channel(channel);
-            let select = format!(
-                "SELECT {COLUMNS} FROM message WHERE channel = (SELECT id FROM channel WHERE name = ?1) AND place > ?2
-                AND origin IN (SELECT id FROM origin JOIN hub ON hub.origin = name) ORDER BY place"
-            );
-            let mut select = connection.prepare_cached(&select)?;
-            let mut rows = select.query((channel, signed(after)))?;
-            while let Some(row) = rows.next()? {
-                if !self.push(&mut page, row, name, (most, bytes))? {
-                    break;
-                }
-            }
-            Ok(page)
-        })
-    }
-
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
         let select = "SELECT name, created_ms, last_seq, published, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
             keep_bytes, deleted_ms, messages > 0 FROM channel WHERE name IS NOT NULL";

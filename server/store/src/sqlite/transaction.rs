@@ -5,7 +5,9 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
+use crate::repository::history;
 use crate::{Channel, Error, Keep, Kind, Param, Payload, Record, Row, Sql, Taken, ToParam, Transaction};
+use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::collections::HashSet;
 use std::ops::Range;
@@ -74,6 +76,8 @@ pub struct SqliteTransaction<'a> {
     pub(crate) memory: &'a mut Memory,
     insert: CachedStatement<'a>,
     last_place: u64,
+    /// The last position of a durable message, once it is known, and whether the commit has to store it.
+    position: Option<(u64, bool)>,
     state: State,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -100,8 +104,15 @@ impl<'a> SqliteTransaction<'a> {
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_place = memory.last_place;
-        let transaction =
-            SqliteTransaction { connection, memory, insert, last_place, state: State::Open, _guard: guard };
+        let transaction = SqliteTransaction {
+            connection,
+            memory,
+            insert,
+            last_place,
+            position: None,
+            state: State::Open,
+            _guard: guard,
+        };
 
         let data_version =
             connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))?;
@@ -131,6 +142,9 @@ impl<'a> SqliteTransaction<'a> {
         record: &Record<'_>,
         number: impl FnOnce(&mut Counts) -> u64,
     ) -> Result<u64, Error> {
+        if record.server == Some(MessageId::DURABLE) && record.place > self.last_position()? {
+            self.position = Some((record.place, true));
+        }
         self.part(|this| {
             let origin = this.memory.origin(this.connection, record.origin)?;
             let server = record.server.unwrap_or(this.memory.server);
@@ -222,6 +236,13 @@ impl Transaction for SqliteTransaction<'_> {
             }
             Ok(())
         })
+    }
+
+    fn last_position(&mut self) -> Result<u64, Error> {
+        if self.position.is_none() {
+            self.position = Some((history::last_position(self)?, false));
+        }
+        Ok(self.position.map_or(0, |(position, _)| position))
     }
 
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
@@ -399,6 +420,9 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
+        if let Some((position, true)) = self.position {
+            self.execute("INSERT OR REPLACE INTO durable_position VALUES (1, $1)", &[&position])?;
+        }
         self.part(|this| {
             this.memory.channels.write(this.connection)?;
             this.connection.prepare_cached("COMMIT")?.execute([])?;

@@ -1,8 +1,7 @@
-//! Finds the durable messages that other processes have committed.
+//! The [`Watch`] of an SQLite file.
 
-use super::schema::ACTIVE_SHIFT;
 use super::SqliteReader;
-use crate::{End, Error, Promise, Sql, Watch};
+use crate::{Error, Promise, Watch};
 use std::time::Duration;
 
 /// Applications cannot publish through an SQLite file, and it has no replicas.
@@ -14,15 +13,6 @@ impl Watch for SqliteReader {
 
     fn incoming(&mut self, _: usize) -> Result<Vec<String>, Error> {
         Ok(Vec::new())
-    }
-
-    fn ends(&mut self, after: u64, each: &mut dyn FnMut(&str, End)) -> Result<(), Error> {
-        let select = "SELECT name, durable_seq, last_place FROM channel INDEXED BY channel_durable
-            WHERE durable_seq > 0 AND active >= $1 AND last_place >= $2 AND name IS NOT NULL";
-        for row in self.query(select, &[&(after >> ACTIVE_SHIFT), &after])? {
-            each(row.get(0)?, End { seq: row.get(1)?, place: row.get(2)? });
-        }
-        Ok(())
     }
 
     fn promise(&mut self) -> Result<Promise, Error> {

@@ -8,8 +8,8 @@ use super::filter::{passes, Filtered};
 use super::message::{push_event, push_message, text, EVENT};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
-use crate::operations::{follow_latest, Asker, Caller, Ongoing, Server};
-use hubbub_hub::{Batch, Client, Farewell, Format, Subscription};
+use crate::operations::{follow_latest, Asker, Caller, Ongoing, Server, Start};
+use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::message_id::{MessageId, LENGTH};
@@ -172,11 +172,11 @@ impl Stream {
             topics.split(',').map(subscribe).collect::<Result<_, hubbub_shared::Refusal>>()?;
         server.may_subscribe(&client, &new)?;
         let is_poll = request.is_on(&["x-poll", "poll", "po"]);
-        let start = since(request, is_poll, batch.now.unix_ms)?;
+        let start = since(request, is_poll, batch.now.unix_ms, &server.hub)?;
         let since = match start {
-            Since::After(id, is_time) => Some((id, is_time)),
+            Since::Replay(start) => Some(start),
             Since::Now => None,
-            Since::Latest => Some((MessageId::before(batch.now.unix_ms), true)),
+            Since::Latest => Some(Start::At(batch.now.unix_ms)),
         };
         client.begin_stream(&kind.format);
         let mut stream = Stream {
@@ -197,9 +197,9 @@ impl Stream {
             Some(head) => out.extend_from_slice(head),
             None => push_stream_head(kind.media_type, out),
         });
-        if let Some((after, _)) = since.filter(|_| !is_poll) {
+        if let Some(start) = since.filter(|_| !is_poll) {
             // A browser that is cut off before it has a message begins there again.
-            stream.tell("open", after, batch);
+            stream.tell("open", start.id(), batch);
         }
         if is_poll && since.is_none() {
             stream.is_over = true;
@@ -235,18 +235,18 @@ impl Stream {
 enum Since {
     /// With what is published from now on.
     Now,
-    /// After a message, or after a time, which is the id before it and true.
-    After(MessageId, bool),
+    /// After a message, or at a time.
+    Replay(Start),
     /// With the last message of each channel.
     Latest,
 }
 
 /// Where a stream begins, as the request says: a poll that does not say begins with everything.
-fn since(request: &Request<'_>, is_poll: bool, now_ms: i64) -> Result<Since, Problem> {
-    let everything = Since::After(MessageId::default(), true);
+fn since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result<Since, Problem> {
+    let everything = Since::Replay(Start::At(0));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
     let Some(text) = text else { return Ok(if is_poll { everything } else { Since::Now }) };
-    let at = |ms: i64| Since::After(MessageId::before(ms), true);
+    let at = |ms: i64| Since::Replay(Start::At(ms));
     Ok(match &*text {
         "none" => Since::Now,
         "latest" => Since::Latest,
@@ -257,8 +257,8 @@ fn since(request: &Request<'_>, is_poll: bool, now_ms: i64) -> Result<Since, Pro
         }
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
             // Those of another server, before a move to this one, may name a time to come.
-            (Ok(id), _) if id.unix_ms() > now_ms + 60_000 => everything,
-            (Ok(id), _) => Since::After(id, false),
+            (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => everything,
+            (Ok(id), _) => Since::Replay(Start::After(id.into())),
             // ntfy's are random.
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => everything,
             (_, Ok(age)) => at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))),

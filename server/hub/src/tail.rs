@@ -1,0 +1,189 @@
+//! This server's position in the hub-wide order of durable messages.
+//!
+//! The database assigns each durable message a position under its commit lock, and every server delivers these messages in
+//! that order, across all channels. A run that is next is delivered as it arrives, from the local commit or over a link. Any
+//! other run is dropped, and the server reads the database from its position instead. So a lost link, a crashed server and a
+//! commit without an answer are the same case.
+
+use crate::client::Client;
+use crate::message::Run;
+use futures::task::AtomicWaker;
+use hubbub_shared::message_id::MessageId;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll};
+
+/// The number of overtaken runs that are remembered. A guess at a few minutes.
+const MAX_OVERTAKEN: usize = 4_096;
+
+/// Orders the delivery of durable messages. Never lock it while a channel or a client is locked.
+#[derive(Default)]
+pub struct Tail {
+    origin: OnceLock<Arc<str>>,
+    state: Mutex<TailState>,
+    /// Whether the database has to be read.
+    is_behind: AtomicBool,
+    reader: AtomicWaker,
+}
+
+/// The locked state of a [`Tail`]. No durable message is delivered while it is held.
+#[derive(Default)]
+pub struct TailState {
+    position: u64,
+    /// The local publishers of runs that are not delivered yet, by ascending position.
+    publishers: VecDeque<LocalPublisher>,
+    /// For runs that messages with greater ids have overtaken: the position before the run, and the greatest such place.
+    overtaken: VecDeque<(u64, u64)>,
+    /// The clients that have missed durable messages, by their keys, with their positions.
+    lagging: HashMap<u64, (Weak<Client>, u64)>,
+}
+
+/// The connection that has published a run.
+#[derive(Clone)]
+pub struct LocalPublisher {
+    /// The positions of the run.
+    pub positions: Range<u64>,
+    /// The name under which it has published.
+    pub name: Arc<str>,
+    /// The connection.
+    pub client: Arc<Client>,
+    /// Whether it receives its own messages.
+    pub echo: bool,
+}
+
+impl Tail {
+    /// Starts after the last `position` in the database. Call it before any client connects.
+    pub fn start(&self, origin: &str, position: u64) {
+        let _ = self.origin.set(origin.into());
+        self.state.lock().position = position;
+    }
+
+    /// Returns the `origin` of all durable messages, or `None` if the servers share no database.
+    #[inline]
+    pub fn origin(&self) -> Option<&Arc<str>> {
+        self.origin.get()
+    }
+
+    /// Waits for the delivery in progress, and locks the state.
+    pub fn lock(&self) -> MutexGuard<'_, TailState> {
+        self.state.lock()
+    }
+
+    /// Wakes the task that reads the database.
+    pub fn request_read(&self) {
+        self.is_behind.store(true, Ordering::Release);
+        self.reader.wake();
+    }
+
+    /// Completes once [`Tail::request_read`] was called.
+    pub fn poll_behind(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.reader.register(context.waker());
+        if self.is_behind.swap(false, Ordering::AcqRel) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+}
+
+impl TailState {
+    /// Returns the position up to which this server has delivered all durable messages.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the position up to which a client has received the durable messages of all its subscriptions.
+    pub fn position_of(&self, client: &Client) -> u64 {
+        self.lagging.get(&client.key).map_or(self.position, |(_, position)| *position)
+    }
+
+    /// Returns a position that was delivered when this server delivered the non-durable message at `place`.
+    pub fn position_at(&self, place: u64) -> u64 {
+        let overtaken = self.overtaken.iter().find(|(_, overtaking)| place <= *overtaking);
+        overtaken.map_or(self.position, |(before, _)| *before).min(place)
+    }
+
+    /// Registers the publisher of a run. Call it before the commit, because the run may be read before that returns.
+    pub fn add_publisher(&mut self, publisher: LocalPublisher) {
+        self.publishers.push_back(publisher);
+    }
+
+    /// Removes the publisher of the run that starts with `first`, because its transaction has failed.
+    pub fn remove_publisher(&mut self, first: MessageId) {
+        if let Ok(at) = self.publishers.binary_search_by_key(&first.place, |run| run.positions.start) {
+            self.publishers.remove(at);
+        }
+    }
+
+    /// Records that a client could not be sent the durable messages after `position`, because the database is unavailable.
+    ///
+    /// Any later one would move its cursor past them. So none is delivered until the client is closed.
+    pub fn add_lagging(&mut self, client: &Arc<Client>, position: u64) {
+        if self.lagging.len() == self.lagging.capacity() {
+            self.lagging.retain(|_, (client, _)| client.strong_count() > 0);
+        }
+        let position = position.min(self.position_of(client));
+        self.lagging.insert(client.key, (Arc::downgrade(client), position));
+    }
+
+    /// Returns the clients of [`TailState::add_lagging`], which must be closed and then passed to [`TailState::remove_lagging`].
+    pub fn lagging(&self) -> Vec<(u64, Option<Arc<Client>>)> {
+        self.lagging.iter().map(|(key, (client, _))| (*key, client.upgrade())).collect()
+    }
+
+    /// Forgets a lagging client by its key, once it is closed.
+    pub fn remove_lagging(&mut self, key: u64) {
+        self.lagging.remove(&key);
+    }
+
+    /// Moves to `position` if there is no message after `previous` and up to it. Returns false if it is not at `previous` yet.
+    pub fn skip(&mut self, previous: u64, position: u64) -> bool {
+        if previous > self.position || !self.lagging.is_empty() {
+            return false;
+        }
+        self.position = self.position.max(position);
+        true
+    }
+
+    /// Moves past a run if it is next. Returns how many of its messages were delivered before, and its local publisher.
+    ///
+    /// `last_place` is that of the greatest id that this server has seen.
+    pub(crate) fn advance(
+        &mut self,
+        run: &Run<'_>,
+        last_place: u64,
+    ) -> Option<(usize, Option<LocalPublisher>)> {
+        let (before, first) = (self.position, run.first_id.place);
+        let last = first + run.items.len().saturating_sub(1) as u64;
+        if !self.skip(run.previous, last) {
+            return None;
+        }
+        if last <= before {
+            return Some((run.items.len(), None));
+        }
+
+        if last_place > last {
+            if self.overtaken.len() == MAX_OVERTAKEN {
+                self.overtaken.pop_front();
+            }
+            self.overtaken.push_back((before, last_place));
+        }
+
+        while self.publishers.pop_front_if(|known| known.positions.end <= first).is_some() {}
+        // After a rollback, another server may have used the same positions.
+        let is_of_run =
+            |known: &&LocalPublisher| known.positions.contains(&first) && *known.name == *run.from;
+        let publisher = self.publishers.front().filter(is_of_run).cloned();
+        while self.publishers.pop_front_if(|known| known.positions.end <= last + 1).is_some() {}
+        Some(((before + 1).saturating_sub(first) as usize, publisher))
+    }
+
+    /// Returns the end of the registered run that contains `position`, or the start of the next one, if there is one.
+    pub fn run_boundary(&self, position: u64) -> Option<u64> {
+        let next = self.publishers.iter().map(|known| &known.positions).find(|run| position < run.end)?;
+        Some(if position < next.start { next.start } else { next.end })
+    }
+}

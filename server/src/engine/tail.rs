@@ -1,0 +1,112 @@
+//! Reads the durable messages that have not arrived in order ([`hubbub_hub::tail`]), and delivers them.
+
+use super::POLL_INTERVAL;
+use crate::net::writer::Writer;
+use crate::rt;
+use crate::store::Store;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Batch, Farewell, Hub, Item, Now, Run, Stamp};
+use hubbub_shared::message_id::MessageId;
+use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::history::{self, Query};
+use hubbub_store::{Page, Record};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Messages per read, and their bytes. A guess at a few milliseconds.
+const PAGE: usize = 1_000;
+const PAGE_BYTES: usize = 2 << 20;
+/// The delay after a failed read. A guess.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Reads the database whenever the server is behind, and periodically in case it has missed the last commit.
+pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
+    let tail = &writer.hub.channels.tail;
+    loop {
+        rt::before(Instant::now() + POLL_INTERVAL, poll_fn(|context| tail.poll_behind(context))).await;
+
+        let after = tail.lock().position();
+        let read = store.query(Tenant::default().id, move |reader| {
+            // Read first, so that the page covers all positions up to it.
+            let head = history::last_position(reader)?;
+            if head <= after {
+                return Ok((head, Page::default()));
+            }
+            let query = Query {
+                after: None,
+                position: after,
+                names: None,
+                accept: &|_| true,
+                most: PAGE,
+                bytes: PAGE_BYTES,
+            };
+            Ok((head, history::read(reader, &query)?))
+        });
+        match read.await {
+            Ok((head, page)) => deliver(&writer, after, head, &page).await,
+            Err(_) => rt::sleep(RETRY_DELAY).await,
+        }
+    }
+}
+
+/// Delivers the messages that follow the position `previous`. `head` is the last position in the database.
+async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
+    let (hub, mut batch) = (&writer.hub, Batch::new(Now::read()));
+    let tail = &hub.channels.tail;
+    let Some(origin) = tail.origin() else { return };
+    close_lagging(hub, &mut batch);
+
+    // Imported messages of other hubs are only history.
+    let messages: Vec<_> = page.iter().filter(|(_, record)| record.origin == &**origin).collect();
+    let is_same_run = |(channel, a): &(&str, Record<'_>), (other, b): &(&str, Record<'_>)| {
+        (channel, a.from, a.at_ms, a.seq + 1, a.place + 1) == (other, b.from, b.at_ms, b.seq, b.place)
+    };
+    for mut rest in messages.chunk_by(is_same_run) {
+        while let Some((channel, first)) = rest.first() {
+            writer.pace(&mut batch).await;
+            // Two connections may publish under the same name.
+            let boundary = tail.lock().run_boundary(first.place);
+            let length = boundary.map_or(rest.len(), |end| rest.len().min((end - first.place) as usize));
+            let items: Vec<_> = rest[..length].iter().map(|(_, record)| item(record)).collect();
+            let run = Run {
+                channel,
+                origin,
+                from: first.from,
+                at: &Stamp::of(first.at_ms),
+                first_seq: first.seq,
+                first_id: MessageId::durable(first.place),
+                items: &items,
+                once: &[],
+                previous,
+            };
+            let receivers = hub.channels.deliver_durable(&run, &mut batch).unwrap_or(0);
+            batch.messages_out += receivers * length as u64;
+            (previous, rest) = (rest[length - 1].1.place, &rest[length..]);
+        }
+    }
+
+    let end = page.resume_after().unwrap_or(head);
+    hub.channels.history.observe(end);
+    if !tail.lock().skip(previous, end) || page.has_more() {
+        tail.request_read();
+    }
+    writer.finish(batch).await;
+}
+
+/// Closes the clients that have missed messages while the database was unavailable, so that they resume from their cursors.
+fn close_lagging(hub: &Hub, batch: &mut Batch) {
+    let lagging = hub.channels.tail.lock().lagging();
+    for (key, client) in lagging {
+        if let Some(client) = client {
+            let refusal = Refusal::new(Code::Storage, "the database is back; reconnect to catch up");
+            hub.close(&client, Farewell::Sent(refusal), batch);
+        }
+        hub.channels.tail.lock().remove_lagging(key);
+    }
+}
+
+fn item<'a>(record: &Record<'a>) -> Item<'a> {
+    let Record { payload, headers, reply, .. } = *record;
+    Item { payload, headers, reply: reply.map(Into::into) }
+}

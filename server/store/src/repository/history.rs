@@ -1,0 +1,110 @@
+//! Reads the history forwards: durable messages by their position, merged with the others.
+
+use crate::{Error, Page, Payload, Reader, Record, Sql};
+use hubbub_shared::message_id::MessageId;
+
+/// A page scans at most this many times its number of messages.
+const SCAN_FACTOR: usize = 4;
+/// Up to this many channels are read by their own index, instead of scanning the messages of all channels.
+const MAX_INDEXED: usize = 8;
+
+/// Selects messages in ascending order.
+pub struct Query<'a> {
+    /// The place after which non-durable messages are read, or `None` to omit them.
+    pub after: Option<u64>,
+    /// The position after which durable messages are read.
+    pub position: u64,
+    /// The channels, if they are known by name. `accept` must agree.
+    pub names: Option<&'a [&'a str]>,
+    /// Selects channels by their name.
+    pub accept: &'a dyn Fn(&str) -> bool,
+    /// The limit on messages of each of the two kinds.
+    pub most: usize,
+    /// The limit on their bytes. The first message of each kind may exceed it.
+    pub bytes: usize,
+}
+
+/// Returns the position of the last committed durable message. All that are committed later have greater ones.
+pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
+    sql.query_opt("SELECT position FROM durable_position", &[])?.map_or(Ok(0), |row| row.get(0))
+}
+
+/// Returns the first messages of a query, in the order of their ids. Continue at [`Page::resume_after`], even if the page is empty.
+pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
+    let mut durable = Page::default();
+    // Otherwise a later statement could see a commit that an earlier one has missed.
+    reader.snapshot(&mut |sql| read_durable(sql, query).map(|page| durable = page))?;
+    let Some(after) = query.after else { return Ok(durable) };
+    let others = reader.replay(after, query.names, &mut { query.accept }, query.most, query.bytes)?;
+    Ok(Page::merge(durable, others))
+}
+
+fn read_durable(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Page, Error> {
+    let Query { position, names, accept, most, bytes, .. } = *query;
+    let (limit, scans) = match names.filter(|names| names.len() <= MAX_INDEXED) {
+        Some(names) => {
+            // `server + 0` keeps the planner from choosing the index of positions.
+            let select = "SELECT place, octet_length(payload) + coalesce(octet_length(headers), 0), CAST($1 AS TEXT) FROM message
+                WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place > $2 AND server + 0 = 0
+                ORDER BY place LIMIT $3";
+            let scan = |name: &&str| sql.query(select, &[name, &position, &(most + 1)]);
+            (most + 1, names.iter().map(scan).collect::<Result<_, _>>()?)
+        }
+        None => {
+            let select = "SELECT place, octet_length(payload) + coalesce(octet_length(headers), 0),
+                    (SELECT name FROM channel WHERE id = message.channel)
+                FROM message WHERE server = 0 AND place > $1 ORDER BY place LIMIT $2";
+            (most * SCAN_FACTOR, vec![sql.query(select, &[&position, &(most * SCAN_FACTOR)])?])
+        }
+    };
+
+    let (mut keys, mut end) = (Vec::new(), None::<u64>);
+    for rows in &scans {
+        for row in rows {
+            if row.get::<Option<&str>>(2)?.is_some_and(accept) {
+                keys.push((row.get::<u64>(0)?, row.get::<usize>(1)?));
+            }
+        }
+        if let Some(last) = rows.last().filter(|_| rows.len() == limit) {
+            end = Some(end.unwrap_or(u64::MAX).min(last.get(0)?));
+        }
+    }
+    keys.retain(|(position, _)| end.is_none_or(|end| *position <= end));
+    keys.sort_unstable();
+
+    let mut total = 0;
+    let fitting = keys.iter().take(most).take_while(|(_, size)| {
+        total += size;
+        total <= bytes
+    });
+    let positions: Vec<i64> =
+        keys.iter().take(fitting.count().max(1)).map(|(position, _)| *position as i64).collect();
+    if positions.len() < keys.len() {
+        end = positions.last().map(|position| *position as u64);
+    }
+
+    let mut page = Page::default();
+    if !positions.is_empty() {
+        let select = "SELECT (SELECT name FROM channel WHERE id = message.channel), place, seq,
+                (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload, headers, reply
+            FROM message WHERE server = 0 AND place = ANY($1) ORDER BY place";
+        for row in sql.query(select, &[&positions])? {
+            let Some(channel) = row.get::<Option<&str>>(0)?.filter(|name| accept(name)) else { continue };
+            let payload = if row.get(6)? { Payload::Json(row.get(7)?) } else { Payload::Text(row.get(7)?) };
+            let record = Record {
+                place: row.get(1)?,
+                seq: row.get(2)?,
+                origin: row.get(3)?,
+                server: Some(MessageId::DURABLE),
+                at_ms: row.get(4)?,
+                from: row.get(5)?,
+                payload,
+                headers: row.get(8)?,
+                reply: row.get(9)?,
+            };
+            page.append(channel, &record);
+        }
+    }
+    page.end_at(end);
+    Ok(page)
+}

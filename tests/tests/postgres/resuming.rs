@@ -1,0 +1,66 @@
+//! Subscriptions resume while the database is unavailable, and after it was restored from a backup.
+
+use crate::library::{member, Items};
+use crate::{insist, on, promises};
+use futures::executor::block_on;
+use hubbub_client::Delivery;
+use hubbub_tests::{hub, postgres, Encoding};
+
+/// Returns the payloads of the next messages, and fails at a gap.
+fn next_texts<const N: usize>(items: &Items<Delivery>) -> [String; N] {
+    std::array::from_fn(|_| loop {
+        match items.next().1 {
+            Delivery::Message(message) => break message.data.get().replace('"', ""),
+            Delivery::Gap(gap) => panic!("{gap:?}"),
+            Delivery::Disconnected | Delivery::Reconnected => {}
+        }
+    })
+}
+
+#[test]
+fn a_subscriber_gets_live_messages_during_an_outage_and_durable_ones_after_it() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let hub = on(&url, hub::builder()).start();
+    let (mut bob, reader) = (hub.client(Encoding::Json), member(&hub.addr().to_string(), "reader"));
+    let cursor = block_on(reader.client.subscribe(["other"])).unwrap().start().unwrap();
+    insist(&mut bob, "missed");
+
+    let (admin, name) = (server.url("postgres"), url.rsplit('/').next().unwrap());
+    server.sql(&admin, &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false"));
+    server.sql(
+        &admin,
+        &format!("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'"),
+    );
+    promises(&hub, "unavailable");
+
+    // An id alone cannot express that only the durable messages are still to come.
+    assert_eq!(bob.ask(&format!("subscribe * logs.* since={}", cursor.id)).code(), "storage");
+    let items = Items::of(block_on(reader.client.subscribe_since(["*", "logs.*"], cursor)).unwrap());
+    bob.ask("publish chat live").ok();
+    assert_eq!(next_texts(&items), ["live"]);
+
+    server.sql(&admin, &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
+    insist(&mut bob, "later");
+    assert_eq!(next_texts(&items), ["missed", "later"]);
+}
+
+#[test]
+fn a_subscriber_gets_new_messages_whose_numbers_repeat_after_a_restore() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let hub = on(&url, hub::builder()).start();
+    let reader = member(&hub.addr().to_string(), "reader");
+    let (mut bob, items) = (hub.client(Encoding::Json), reader.subscribe("logs.>"));
+    assert_eq!([insist(&mut bob, "saved"), insist(&mut bob, "lost")], [1, 2]);
+    assert_eq!(next_texts(&items), ["saved", "lost"]);
+
+    let (addr, _) = hub.kill();
+    let restore = "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
+        UPDATE hubbub.channel SET last_seq = 1 WHERE name = 'logs.shop';
+        UPDATE hubbub.durable_position SET position = (SELECT place FROM hubbub.message WHERE server = 0)";
+    server.sql(&url, restore);
+    let hub = on(&url, hub::builder().name("restored").listen(addr)).start();
+    assert_eq!(insist(&mut hub.client(Encoding::Json), "new"), 2);
+    assert_eq!(next_texts(&items), ["new"]);
+}

@@ -1,0 +1,120 @@
+//! A cursor never passes a durable message that was not delivered.
+
+use hubbub_shared::cursor::Cursor;
+use hubbub_shared::message_id::MessageId;
+use hubbub_tests::{on_every_store, wait, Client, Disk, Encoding, Hub};
+use serde_json::{json, Value};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+on_every_store!(
+    a_pattern_cursor_moves_between_servers_under_load,
+    ids_follow_the_fastest_clock_and_ages_use_timestamps,
+    a_narrow_pattern_finds_its_messages_behind_many_others,
+);
+
+/// A year, in places.
+const YEAR: u64 = MessageId::place_at(365 * 86_400_000);
+
+fn start(disk: &Disk, name: &str) -> Hub {
+    let mut hub = disk.hub_named(name).run_dir(&disk.path().join("run"));
+    if name != "alpha" {
+        hub = hub.data_dir(&disk.path().join(name));
+    }
+    hub.args(["--keep", "k.*.durable=forever"]).start()
+}
+
+fn linked<const N: usize>(hubs: [Hub; N]) -> [Hub; N] {
+    hubbub_tests::cluster::wait_one_hub(&hubs.each_ref(), wait::PATIENCE);
+    hubs
+}
+
+fn id(value: &Value) -> MessageId {
+    value.as_str().unwrap().parse().unwrap()
+}
+
+fn subscribe(hub: &Hub, pattern: &str, since: &str) -> Client {
+    let mut client = hub.client(Encoding::Json);
+    client.ask_object(json!({"op": "hello", "ids": true})).ok();
+    client.ask_object(json!({"op": "subscribe", "channel": pattern, "since": since})).ok();
+    client
+}
+
+fn messages(client: &mut Client) -> Vec<Value> {
+    let events = client.events_so_far().into_iter().map(|event| event.json);
+    events.filter(|event| event["event"] == "message").collect()
+}
+
+/// Without the client library, which would drop repeated messages.
+fn a_pattern_cursor_moves_between_servers_under_load(disk: &Disk) {
+    let hubs = linked(["alpha", "beta"].map(|name| start(disk, name)));
+    let (mut received, mut cursor) = (Vec::new(), Cursor { id: MessageId::default(), position: Some(0) });
+    let mut resume = |hub: &Hub| {
+        for message in messages(&mut subscribe(hub, "k.>", &cursor.to_string())) {
+            let id = id(&message["id"]);
+            cursor = Cursor::advance(Some(cursor), id);
+            received.extend(id.position());
+        }
+    };
+
+    let mut acknowledged: Vec<u64> = thread::scope(|scope| {
+        let publishers = [0, 1, 2, 3].map(|n| {
+            let mut client = hubs[n % 2].client(Encoding::Json);
+            let mut publish = move |kind| id(&client.ask(&format!("publish k.{n}.{kind} x")).json()["id"]);
+            let ids = (0..50).flat_map(move |_| [publish("durable"), publish("live")]);
+            scope.spawn(move || ids.filter_map(MessageId::position).collect::<Vec<_>>())
+        });
+        for hub in hubs.iter().cycle().take_while(|_| !publishers.iter().all(|thread| thread.is_finished())) {
+            resume(hub);
+        }
+        publishers.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
+    resume(&hubs[0]);
+
+    acknowledged.sort_unstable();
+    assert_eq!((acknowledged.len(), received), (200, acknowledged));
+}
+
+fn ids_follow_the_fastest_clock_and_ages_use_timestamps(disk: &Disk) {
+    let slow = start(disk, "alpha");
+    let mut bob = slow.client(Encoding::Json);
+    let now = id(&bob.ask("publish k.a.durable first").json()["id"]);
+    // What a server leaves behind whose clock was a year ahead. A starting server continues from there.
+    disk.sql(&format!("UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'", now.place + YEAR));
+    let [slow, fast] = linked([slow, start(disk, "beta")]);
+
+    let ahead = id(&fast.client(Encoding::Json).ask("publish k.a.live second").json()["id"]);
+    assert!(ahead.place > now.place + YEAR);
+    wait::until("the id clock to follow", || {
+        (id(&bob.ask("publish other x").json()["id"]) > ahead).then_some(())
+    });
+    bob.ask("publish k.b.durable third").ok();
+    bob.ask("publish k.b.live fourth").ok();
+
+    let texts = |since: &str| {
+        let messages = messages(&mut subscribe(&slow, "k.>", since));
+        messages.iter().map(|message| message["data"].clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(texts(&Cursor { id: ahead, position: now.position() }.to_string()), ["third", "fourth"]);
+    assert_eq!(texts("1h"), ["first", "second", "third", "fourth"]);
+
+    let tomorrow = hubbub_client::Since::from(SystemTime::now() + Duration::from_secs(86_400)).to_string();
+    assert_eq!(texts(&tomorrow), [""; 0]);
+    for channel in ["k.b.durable", "k.b.live"] {
+        assert_eq!(bob.ask(&format!("history {channel} since={tomorrow}")).json()["messages"], json!([]));
+    }
+}
+
+/// The first pages are empty, because a scan is bounded.
+fn a_narrow_pattern_finds_its_messages_behind_many_others(disk: &Disk) {
+    let hub = start(disk, "alpha");
+    let mut bob = hub.client(Encoding::Json);
+    let noise = json!({"op": "publish", "channel": "k.noise.durable", "data": 0});
+    bob.socket().send(format!("{noise}\n").repeat(9_000));
+    bob.ask("publish k.wanted.durable needle").ok();
+
+    for pattern in ["k.wanted.*", "k.wanted.durable"] {
+        let found = messages(&mut subscribe(&hub, pattern, "1h"));
+        assert_eq!(found.iter().map(|message| &message["data"]).collect::<Vec<_>>(), ["needle"]);
+    }
+}
