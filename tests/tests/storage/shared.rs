@@ -242,7 +242,10 @@ fn backup_finds_the_database_of_a_second_server_or_says_why_there_is_none() {
 
     let _in_memory = unnamed().name("volatile").args(["--cluster", "red", "--store", "memory"]).start();
     assert_fails(backup(&["--name", "volatile"]), "--store memory has no database");
-    assert_fails(backup(&["--store", "memory"]), "--store memory has no database");
+    assert_fails(
+        run(&["--store", "memory", "backup", copy.to_str().unwrap()]),
+        "--store memory has no database",
+    );
     assert_fails(run(&["rotate-secret", "--store", "memory"]), "--cluster-secret-file");
 }
 
