@@ -199,7 +199,7 @@ fn an_anonymous_reader_has_no_more_sessions_than_connections() {
 fn a_full_disk_refuses_acknowledgements_and_delivers_live() {
     let folder = tempfile::tempdir().unwrap();
     let Some(disk) = Tmpfs::mount(folder.path(), 4 << 20) else { return };
-    let hub = hub::builder().data_dir(folder.path()).start();
+    let hub = hub::builder().args(["--keep", "log=1d"]).data_dir(folder.path()).start();
     let (mut sensor, mut app) = (client(&hub), client(&hub));
     app.subscribe("state", 1);
 
@@ -209,6 +209,11 @@ fn a_full_disk_refuses_acknowledgements_and_delivers_live() {
     });
     assert_eq!(sensor.publish("state", "on", true), REFUSED);
     assert_eq!(app.take(), "state on");
+
+    // Of messages that wait together, only those whose commit has failed are refused.
+    let publish = |id, topic, size| packet(0x32, &[&text(topic), &[0, id, 0], &vec![b'x'; size]]);
+    sensor.socket.send([publish(1, "log", 50_000), publish(2, "live", 1)].concat());
+    assert_eq!([sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == REFUSED), [true, false]);
 
     std::fs::remove_file(ballast).unwrap();
     wait::until("room on the disk", || (sensor.publish("state", "off", true) < REFUSED).then_some(()));
