@@ -4,9 +4,9 @@
 
 use super::frame;
 use super::peer::Peer;
-use super::questions::{self, Answer, Answered, Question};
+use super::questions::{self, Answer, Question};
 use crate::access::Access;
-use crate::services::{self, Asked, Finished, NewQuestion, RemoteRequest, ReplyTo, Services};
+use crate::services::{RemoteRequest, Services};
 use hubbub_hub::{Batch, Hub, Remote};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -61,10 +61,9 @@ pub fn answer(
             go_on(hub, services, peer, batch);
         }
         Ok(mut answer) => {
-            let answer = answer(hub, services, batch);
-            answer
-                .into_iter()
-                .for_each(|answer| tell(hub, services, peer, request.id, deadline, answer, batch));
+            if let Some(answer) = answer(hub, services, batch) {
+                send(peer, request.id, answer.as_deref(), batch);
+            }
         }
     }
 }
@@ -78,52 +77,11 @@ pub fn go_on(hub: &Hub, services: &Services, peer: &Arc<Peer>, batch: &mut Batch
                 return true;
             }
             let Some(answer) = (next.answer)(hub, services, batch) else { return true };
-            tell(hub, services, peer, next.id, next.deadline, answer, batch);
+            send(peer, next.id, answer.as_deref(), batch);
         }
         answers.waiting.pop_front();
     }
     false
-}
-
-/// Sends an answer, or has the disk complete it.
-fn tell(
-    hub: &Hub,
-    services: &Services,
-    peer: &Arc<Peer>,
-    id: u64,
-    deadline: Instant,
-    answer: Result<Answered, Refusal>,
-    batch: &mut Batch,
-) {
-    match answer {
-        Ok(Answered::Now(answer)) => send(peer, id, Ok(&answer), batch),
-        Ok(Answered::WithDisk(_, finish)) if services.archive.get().is_none() => {
-            let nothing = services::Answers { hub, answers: Vec::new(), missing: Vec::new(), batch };
-            let answer = finish(nothing).map(|finished| match finished {
-                Finished::Answer(answer) => answer,
-                _ => "null".to_owned(),
-            });
-            send(peer, id, answer.as_deref(), batch);
-        }
-        Ok(Answered::WithDisk(look_up, finish)) => {
-            let to = Asked { look_up: Some(look_up), ..Asked::default() };
-            let within = deadline.saturating_duration_since(batch.now.instant);
-            let (reply_to, waits_for) = (ReplyTo::Server(peer.clone(), id), peer.clone());
-            let finish = Box::new(move |from: services::Answers<'_>| match finish(from)? {
-                Finished::Answer(answer) if is_full(&waits_for) => {
-                    // The link's next frame, or the heartbeat, goes on with it.
-                    let mut answer = Some(answer);
-                    let answer: Answer =
-                        Box::new(move |_, _, _| answer.take().map(|text| Ok(Answered::Now(text))));
-                    waits_for.answers.lock().waiting.push_back(Waiting { id, deadline, answer });
-                    Ok(Finished::GoesOn)
-                }
-                finished => Ok(finished),
-            });
-            services.ask(hub, NewQuestion { question: "null", to, within, reply_to, finish }, batch);
-        }
-        Err(refusal) => send(peer, id, Err(&refusal), batch),
-    }
 }
 
 /// Whether lists have to wait for the link.

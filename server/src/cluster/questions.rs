@@ -4,7 +4,7 @@
 
 use super::lists::{self, Listing};
 use crate::access::{Access, View};
-use crate::services::{Finish, LookUp, Services};
+use crate::services::Services;
 use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::once::Taken;
 use hubbub_hub::{Batch, Client, Hub, Principal, Since, Stamp};
@@ -178,16 +178,8 @@ impl Question {
     }
 }
 
-/// The answer to a question. Each call makes a part of it, as for a [`Listing`].
-pub type Answer = Box<dyn FnMut(&Hub, &Services, &mut Batch) -> Option<Result<Answered, Refusal>> + Send>;
-
-/// What a server answers.
-pub enum Answered {
-    /// This, as JSON.
-    Now(String),
-    /// What the closure makes of this and what the disk has.
-    WithDisk(LookUp, Finish),
-}
+/// The answer to a question, as JSON. Each call makes a part of it, as for a [`Listing`].
+pub type Answer = Box<dyn FnMut(&Hub, &Services, &mut Batch) -> Option<Result<String, Refusal>> + Send>;
 
 /// How to answer another server's question with this server's data.
 pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Result<Answer, Refusal> {
@@ -204,7 +196,7 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
         Question::Who { channel } => listed(lists::who(channel, view)),
         Question::History { channel, limit, since } => Box::new(move |hub, _, batch| {
             // The server that asks reads the database itself.
-            Some(now(&lists::history(hub, &channel, limit, since, batch).0))
+            Some(to_json(&lists::history(hub, &channel, limit, since, batch).0))
         }),
         Question::After { patterns, id } => {
             let patterns: Vec<_> =
@@ -213,27 +205,27 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
             Box::new(move |hub, services, batch| {
                 let place = lists::place_after(id, hub);
                 let list = list.get_or_insert_with(|| lists::after(patterns.clone(), place));
-                Some(now(&list(hub, services, batch)?.unwrap_or_default()))
+                Some(to_json(&list(hub, services, batch)?.unwrap_or_default()))
             })
         }
         Question::Services => listed(lists::services(view)),
-        Question::GroupMembers => Box::new(|hub, _, _| Some(now(&hub.groups.member_counts()))),
+        Question::GroupMembers => Box::new(|hub, _, _| Some(to_json(&hub.groups.member_counts()))),
         Question::AddGroups(mut groups) => Box::new(move |hub, _, batch| {
             let mut unknown = groups.drain(..).filter(|group| hub.groups.get(group.id).is_none());
             Some(
                 unknown
                     .try_for_each(|group| hub.groups.add(group, &hub.channels, batch))
-                    .and_then(|()| now(&())),
+                    .and_then(|()| to_json(&())),
             )
         }),
         Question::Whois { name } => Box::new(move |hub, _, batch| {
             let info = person(&hub.clients.find(&name), hub, batch);
-            Some(info.ok_or_else(|| nobody(hub, &name)).and_then(|info| now(&info)))
+            Some(info.ok_or_else(|| nobody(hub, &name)).and_then(|info| to_json(&info)))
         }),
         Question::Direct(message) => {
             let origin = origin.clone();
             Box::new(move |hub, _, batch| {
-                Some(deliver_from(&message, &origin, hub, batch).and_then(|done| now(&done)))
+                Some(deliver_from(&message, &origin, hub, batch).and_then(|done| to_json(&done)))
             })
         }
         Question::Once { channel, stem, number } => Box::new(move |hub, _, _| {
@@ -247,18 +239,14 @@ pub fn answer(question: Question, origin: &Arc<str>, access: &Arc<Access>) -> Re
                 id: taken.published.first_id,
                 subscribers: taken.published.receivers,
             };
-            Some(now(&known.into_iter().map(row).collect::<Vec<_>>()))
+            Some(to_json(&known.into_iter().map(row).collect::<Vec<_>>()))
         }),
-        Question::Sync => Box::new(|_, _, _| Some(now(&()))),
+        Question::Sync => Box::new(|_, _, _| Some(to_json(&()))),
     })
 }
 
 fn listed<L: Serialize + 'static>(mut list: Listing<L>) -> Answer {
-    Box::new(move |hub, services, batch| list(hub, services, batch).map(|list| now(&list)))
-}
-
-fn now(answer: &impl Serialize) -> Result<Answered, Refusal> {
-    to_json(answer).map(Answered::Now)
+    Box::new(move |hub, services, batch| list(hub, services, batch).map(|list| to_json(&list)))
 }
 
 /// The row of whoever has a name on this server: that of the latest connection, and how many there are.

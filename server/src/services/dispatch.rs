@@ -240,11 +240,6 @@ pub(super) fn reply(
                 (ReplyTo::Client(client, re), Err(refusal)) => {
                     hub.refuse(client, re.as_deref(), &refusal, batch);
                 }
-                (ReplyTo::Server(server, id), Ok(Finished::Answer(answer))) => {
-                    // As text: it may be nested deeper than a payload.
-                    push_reply(server, *id, Ok(Payload::Text(&answer)), batch);
-                }
-                (ReplyTo::Server(server, id), Err(refusal)) => push_reply(server, *id, Err(&refusal), batch),
                 _ => {}
             }
         }

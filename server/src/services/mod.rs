@@ -9,7 +9,7 @@ pub mod pool;
 mod remote;
 mod service;
 
-pub use pending::{Answers, Finish, Finished, ReplyTo};
+pub use pending::{Answers, Finished, ReplyTo};
 pub use remote::{
     message_bytes, Archive, Asked, Import, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
     RetentionWindow, ASK_SERVER,

@@ -117,8 +117,6 @@ pub type Finish = Box<dyn FnOnce(Answers<'_>) -> Result<Finished, Refusal> + Sen
 pub enum Finished {
     /// The reply to a client.
     Reply(Reply),
-    /// The answer for another server, as JSON.
-    Answer(String),
     /// Nothing is sent: the command goes on with them.
     GoesOn,
 }

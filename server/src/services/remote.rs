@@ -62,7 +62,7 @@ pub struct NewQuestion<'a> {
     pub to: Asked,
     /// How long they may take.
     pub within: Duration,
-    /// Whose command or question it belongs to.
+    /// Whose command it belongs to.
     pub reply_to: ReplyTo,
     /// Uses the answers.
     pub finish: Finish,
