@@ -132,14 +132,15 @@ impl Access {
         Some((account.password.clone()?, account.password_principal()))
     }
 
-    /// Returns the principal of a schedule. Older rows have only the sender's name: such a schedule belongs to the
-    /// account that had the name then, or else to the operator.
-    pub fn schedule_owner(&self, stored: Option<&Principal>, sender: &str) -> Principal {
-        match stored {
-            Some(principal) => principal.clone(),
-            None if self.is_plain() => Principal::Anonymous,
-            None if !self.records().was_account(sender) => Principal::Operator,
-            None => Principal::Account(AccountId { name: sender.into(), serial: 0 }, Credential::External),
+    /// Returns the principal of an older schedule, which has only the sender's name. It belongs to the account that had
+    /// the name then, or else to the operator.
+    pub fn schedule_owner(&self, sender: &str) -> Principal {
+        if self.is_plain() {
+            Principal::Anonymous
+        } else if self.records().was_account(sender) {
+            Principal::Account(AccountId { name: sender.into(), serial: 0 }, Credential::External)
+        } else {
+            Principal::Operator
         }
     }
 

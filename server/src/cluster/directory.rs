@@ -122,16 +122,6 @@ impl Directory {
     pub fn digest(&self, server: Uuid) -> u64 {
         self.servers.get(&server).map_or(0, |listed| listed.clients.digest())
     }
-
-    /// The number of clients on other servers.
-    pub fn len(&self) -> usize {
-        self.servers.values().map(|listed| listed.clients.len()).sum()
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
 }
 
 fn forget(by_name: &mut ByName, server: Uuid, row: &ClientRow) {
@@ -206,6 +196,8 @@ mod tests {
         assert_eq!(gone, ["ann", "cyd"]);
         assert!(directory.end_snapshot(alpha).is_empty(), "once");
         assert_eq!(directory.lost(alpha).len(), 2);
-        assert!(directory.is_empty() && directory.lost(alpha).is_empty() && directory.digest(alpha) == 0);
+        assert!(
+            directory.servers.is_empty() && directory.lost(alpha).is_empty() && directory.digest(alpha) == 0
+        );
     }
 }

@@ -282,11 +282,6 @@ impl Replays {
         self.runs.insert(head.run, window);
         Ok(())
     }
-
-    /// The number of remembered runs.
-    pub fn runs(&self) -> usize {
-        self.runs.len()
-    }
 }
 
 #[cfg(test)]
@@ -368,7 +363,7 @@ mod tests {
             let again = replays.admit(PacketHead { run: run(0), ..head(8 + n) }, NOW);
             assert_eq!(again, Ok(()), "the active run stays");
         }
-        assert_eq!(replays.runs(), MAX_RUNS);
+        assert_eq!(replays.runs.len(), MAX_RUNS);
         let again = |replays: &mut Replays, n| replays.admit(PacketHead { run: run(n), ..head(7) }, NOW);
         assert_eq!(again(&mut replays, MAX_RUNS as u64 + 9), Err(Refused::Replayed));
         assert_eq!(again(&mut replays, 1), Ok(()), "forgotten, and with a similar clock");

@@ -138,11 +138,6 @@ impl<R: Row> Table<R> {
         (true, old)
     }
 
-    /// The row for a key.
-    pub fn get(&self, key: &str) -> Option<&R> {
-        self.rows.get(key)
-    }
-
     /// All rows, sorted by key.
     pub fn sorted(&self) -> Vec<(&String, &R)> {
         let mut rows: Vec<_> = self.rows.iter().collect();
@@ -153,16 +148,6 @@ impl<R: Row> Table<R> {
     /// The keys.
     pub fn keys(&self) -> impl Iterator<Item = &String> {
         self.rows.keys()
-    }
-
-    /// The number of rows.
-    pub fn len(&self) -> usize {
-        self.rows.len()
-    }
-
-    /// Whether the table is empty.
-    pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
     }
 
     /// A digest of all rows; 0 for an empty table.
@@ -188,7 +173,7 @@ mod tests {
         assert_eq!(table.set("a", Some(share(2))), (true, Some(share(1))));
         assert_eq!(table.set("a", None), (true, Some(share(2))));
         assert_eq!(table.set("a", None), (false, None));
-        assert_eq!((table.digest(), table.len()), (0, 0));
+        assert_eq!((table.digest(), table.rows.len()), (0, 0));
     }
 
     proptest! {
@@ -204,7 +189,7 @@ mod tests {
                 again.set(key, Some(row.clone()));
             }
             prop_assert_eq!(table.digest(), again.digest());
-            if !table.is_empty() {
+            if !table.rows.is_empty() {
                 let key = table.keys().next().cloned().unwrap_or_default();
                 again.set(&key, None);
                 prop_assert_ne!(table.digest(), again.digest());

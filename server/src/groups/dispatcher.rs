@@ -311,7 +311,7 @@ impl Round {
         }
 
         // Before the claims, which would take back jobs whose leases have expired during an outage.
-        groups::renew(sql, &self.renewals, LEASE)?;
+        queue::extend(sql, &self.renewals, LEASE)?;
 
         let mut claimed = Vec::new();
         for &(group, claim) in &self.claims {

@@ -378,7 +378,7 @@ fn principal(sender: &Sender, access: &Access) -> Principal {
     match sender {
         Sender::Address(_) => Principal::Anonymous,
         Sender::Principal(principal) => principal.clone(),
-        Sender::Name(name) => access.schedule_owner(None, name),
+        Sender::Name(name) => access.schedule_owner(name),
     }
 }
 

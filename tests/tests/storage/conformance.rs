@@ -76,7 +76,8 @@ fn an_expired_lease_is_fenced_off(disk: &Disk) {
     let current = claim(database, id, 1, HOUR)[0].lease;
 
     commit(database, |sql| {
-        assert_eq!(queue::extend(sql, &[stale, current], HOUR)?, [false, true]);
+        assert_eq!(queue::extend(sql, &[stale], HOUR)?, 0);
+        assert_eq!(queue::extend(sql, &[stale, current], HOUR)?, 1);
         assert_eq!(queue::ack(sql, &[stale, current])?, [false, true]);
         assert_eq!(queue::next_due(sql, id)?, None);
         Ok(())

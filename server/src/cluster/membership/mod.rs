@@ -396,7 +396,7 @@ impl Membership {
                 State::Down if load.draining => State::Left,
                 state => state,
             };
-            Known { member: &entry.member, state, load, since: entry.since }
+            Known { member: &entry.member, state, load }
         })
     }
 

@@ -4,7 +4,6 @@
 use crate::cluster::sealed::KeyRing;
 use crate::cluster::{Load, Member};
 use std::net::SocketAddr;
-use std::time::Instant;
 
 /// The configuration of a membership.
 pub struct Settings {
@@ -85,8 +84,6 @@ pub struct Known<'a> {
     pub state: State,
     /// Its last load report; zeros if there is none yet.
     pub load: Load,
-    /// When it joined, or when it went.
-    pub since: Instant,
 }
 
 /// Counters since the start.

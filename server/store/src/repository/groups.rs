@@ -4,7 +4,6 @@
 
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The name of the queue in which failed jobs wait until they are published as dead letters.
@@ -180,19 +179,6 @@ pub(crate) fn enqueue(
         ON CONFLICT DO NOTHING";
     for group in groups {
         sql.execute_many(insert, &jobs.iter().map(|job| job.params(*group)).collect::<Vec<_>>())?;
-    }
-    Ok(())
-}
-
-/// Like [`queue::extend`], with one statement per distinct fencing token, and without a result.
-pub fn renew(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<(), Error> {
-    let mut by_fence = BTreeMap::<i64, Vec<i64>>::new();
-    for lease in leases {
-        by_fence.entry(lease.fence).or_default().push(lease.job);
-    }
-    for (fence, jobs) in by_fence {
-        let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = ANY($1) AND fence = $2";
-        sql.execute(update, &[&jobs, &fence, &(duration.as_millis() as i64)])?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! key and a due time. All times come from the database clock.
 
 use crate::{Error, Param, Row, Sql, ToParam};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The bytes that a job is charged besides its metadata and payload. An estimate of its row and index entries.
@@ -195,10 +196,14 @@ pub fn release(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> 
     for_leases(sql, update, leases, None)
 }
 
-/// Renews leases for `duration` from now. Returns for each lease whether it was still valid.
-pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<Vec<bool>, Error> {
-    let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = $1 AND fence = $2";
-    for_leases(sql, update, leases, Some(duration))
+/// Renews leases for `duration` from now, with one statement per distinct fencing token. Returns how many were still valid.
+pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<u64, Error> {
+    let mut by_fence = BTreeMap::<i64, Vec<i64>>::new();
+    for lease in leases {
+        by_fence.entry(lease.fence).or_default().push(lease.job);
+    }
+    let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = ANY($1) AND fence = $2";
+    by_fence.iter().map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &millis(duration)])).sum()
 }
 
 /// Returns the job with a key.
