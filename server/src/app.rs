@@ -77,12 +77,15 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     hub.channels.history.set_rules(config.keep.clone());
     let watch = is_shared.then(|| database.watch()).transpose().context("cannot watch the database")?;
     if is_shared {
-        store::restore(&*database, &policy, hub).map_err(explain)?;
+        store::restore(&mut *database, &policy, hub).map_err(explain)?;
         store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(explain)?;
     }
     let store = Arc::new(Store::start(database, home.as_deref().map(Marker::new), hub).map_err(explain)?);
     let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
     let server = Arc::new(if is_shared { server } else { server.without_shared_state() });
+    if let Ok(engine) = server.engine() {
+        server.channel_sync.refresh(engine).await.context("cannot load the channels")?;
+    }
     let signals = Signals::new(signals()).context("cannot wait for signals")?;
     held.pid_file.write(&serving).context("cannot write beside the pid file")?;
     let ready_file = RemovedAtEnd(config.ready_file.clone());
@@ -108,6 +111,7 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     rt::spawn(enforce(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
         server.acl.start(engine, &writer);
+        server.channel_sync.start(engine, &writer);
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }
     let groups = GroupTasks::start(&server, &writer).await.context("cannot load the consumer groups")?;
@@ -135,6 +139,10 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
             joining::linked(&shell, &expected, &config.cluster).await;
+            if let Ok(engine) = server.engine() {
+                // Changes did not wait for this server until now. After an error, the next poll repeats this.
+                let _ = server.channel_sync.refresh(engine).await;
+            }
             protocols.on_linked().await;
             if let Some(groups) = &groups {
                 groups.on_linked().await;

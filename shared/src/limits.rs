@@ -96,13 +96,10 @@ pub const MAX_JOB_TIME: Duration = Duration::from_secs(86_400);
 /// Channels kept for good (`create`, `topic`), on all servers together; over it: `too-many`. A guess: they are
 /// never removed, and every server has them.
 pub const MAX_KEPT_CHANNELS: usize = 100_000;
-/// Channels that one client may create; over it: `too-many`. A guess. Operators may create any number.
+/// Channels that one anonymous connection may own; over it: `too-many`. A guess.
 pub const MAX_CREATED_CHANNELS: usize = 1_000;
 /// Existing channels that one account or anonymous address has created; over it: `too-many`. A guess: a tenth of all.
 pub const MAX_CREATED_PER_TENANT: usize = 10_000;
-/// Deleted channels that servers remember, so that one that was away does not bring them back. A guess; the oldest are
-/// forgotten.
-pub const MAX_DELETED_CHANNELS: usize = 10_000;
 /// Bytes of a publish's `once`. Protocol; over it: `bad-argument`.
 pub const MAX_ONCE_BYTES: usize = 64;
 /// How long the key in `once` is remembered. Protocol: longer than anybody repeats a publish.

@@ -213,13 +213,13 @@ fn commands_given_while_there_is_no_connection_wait_for_it() {
         hub.drop_connections();
         disconnected(&mut events).await;
         let back = async { relay.lead_to(Some(hub.addr())) };
-        let (published, topic, ()) = futures::join!(
+        let (published, welcome, ()) = futures::join!(
             client.publish("ops", 1),
-            client.command::<serde_json::Value>("topic", json!({"channel": "ops", "topic": "on call"})),
+            client.command::<serde_json::Value>("welcome", json!({"text": "on call"})),
             back
         );
         assert_eq!(published.unwrap().seq, 1);
-        assert_eq!(topic.unwrap()["topic"], "on call");
+        assert_eq!(welcome.unwrap()["text"], "on call");
     });
 }
 

@@ -1,4 +1,4 @@
-//! One channel: its message counter, topic, subscribers and history, behind one lock.
+//! One channel: its message counter, subscribers and history, behind one lock.
 //!
 //! The lock puts the messages in order: a run is counted, encoded and queued under it, so that subscribers see each
 //! origin's numbers in order. Nothing is written to a socket under it, and the only locks taken inside it are those
@@ -57,14 +57,10 @@ pub struct Channel {
     pub past_turn: AtomicU64,
     /// Whether the history has it in the queue of those to be saved.
     pub is_queued: AtomicBool,
-    /// Whether its retention was written together with a durable message.
-    pub is_retention_stored: AtomicBool,
     /// Whether its messages are committed to disk before they are delivered.
     is_durable: AtomicBool,
     /// Whether it was removed. Somebody may still have it.
     is_removed: AtomicBool,
-    /// Whether that is configured for its name.
-    has_rule: AtomicBool,
     /// How many groups got its last message, and the version of the patterns then.
     groups: AtomicUsize,
     groups_at: AtomicU64,
@@ -74,8 +70,9 @@ pub struct Channel {
 #[derive(Default)]
 struct State {
     seq: u64,
-    kept: bool,
-    topic: Option<Box<Topic>>,
+    is_permanent: bool,
+    /// Its messages were all published after the deletions up to this version of the metadata.
+    epoch: i64,
     subscribers: Option<Box<Subscribers>>,
     /// Subscribers to exactly this channel on other servers.
     remote: Option<Box<RemoteShares>>,
@@ -108,32 +105,12 @@ pub struct Unsaved {
     pub last_seq: u64,
     /// How many messages were ever published to it.
     pub messages: u64,
-    /// `None` unless the channel is kept for good; then its topic, if one was ever set or removed.
-    pub kept: Option<Option<Topic>>,
+    /// The version of the metadata that the messages follow. A later deletion makes all of this obsolete.
+    pub epoch: i64,
     /// Messages that are not on disk yet.
     pub new: Option<Arc<Past>>,
     /// Whether it was removed from memory.
     pub is_gone: bool,
-}
-
-/// The topic of a kept channel. All servers keep the latest one.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Topic {
-    /// The text; empty if there is none.
-    pub text: String,
-    /// Who set it.
-    pub by: String,
-    /// When, in milliseconds since 1970.
-    pub at_ms: i64,
-    /// How long its messages are kept, if it is durable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retention: Option<Retention>,
-    /// Whether `keep=none` has removed the retention. Otherwise `None` leaves a server's stored retention in place.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_retention_removed: bool,
-    /// Whether the channel was deleted then.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_deleted: bool,
 }
 
 /// The channel has just been removed. Look it up again.
@@ -141,16 +118,8 @@ pub struct Topic {
 pub struct Dead;
 
 impl Channel {
-    /// A new channel, or one of an earlier run, which had so many messages. `is_on_disk` says that some may be on disk, and
-    /// `has_rule` that its messages are committed to disk whatever anybody says of the channel.
-    pub fn new(
-        name: Arc<str>,
-        created_ms: i64,
-        base: u64,
-        earlier: u64,
-        is_on_disk: bool,
-        has_rule: bool,
-    ) -> Self {
+    /// A new channel, or one of an earlier run, which had so many messages. `is_on_disk` says that some may be on disk.
+    pub fn new(name: Arc<str>, created_ms: i64, base: u64, earlier: u64, is_on_disk: bool) -> Self {
         let remembered = Remembered::after(base, is_on_disk);
         let state = State { seq: base, remembered, ..State::default() };
         Channel {
@@ -162,10 +131,8 @@ impl Channel {
             idle_turn: AtomicU64::new(0),
             past_turn: AtomicU64::new(0),
             is_queued: AtomicBool::new(false),
-            is_retention_stored: AtomicBool::new(false),
-            is_durable: AtomicBool::new(has_rule),
+            is_durable: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
-            has_rule: AtomicBool::new(has_rule),
             groups: AtomicUsize::new(0),
             groups_at: AtomicU64::new(UNKNOWN),
             state: Mutex::new(state),
@@ -174,7 +141,7 @@ impl Channel {
 
     /// A channel for one run, which is in no table.
     pub fn passing(name: Arc<str>, now_ms: i64, base: u64) -> Self {
-        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base, 0, false, false) }
+        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base, 0, false) }
     }
 
     /// Counts, encodes and queues a run of messages from one publisher. Also returns whether the log is full.
@@ -295,12 +262,6 @@ impl Channel {
         self.state.lock().subscribers.as_deref().map(Subscribers::share).unwrap_or_default()
     }
 
-    /// `None` unless the channel is kept for good; then its topic, if one was ever set or removed.
-    pub fn kept(&self) -> Option<Option<Topic>> {
-        let state = self.state.lock();
-        state.kept.then(|| state.topic.as_deref().cloned())
-    }
-
     /// Adds a subscriber.
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) -> Result<(), Dead> {
         let mut state = self.state.lock();
@@ -368,40 +329,38 @@ impl Channel {
         state.dead
     }
 
-    /// Keeps the channel for good and sets the topic, if given. Returns whether it was not kept before.
-    pub fn keep(&self, topic: Option<Topic>) -> Result<bool, Dead> {
+    /// Applies the channel's settings.
+    pub(crate) fn configure(&self, is_permanent: bool, is_durable: bool) -> Result<(), Dead> {
         let mut state = self.state.lock();
         if state.dead {
             return Err(Dead);
         }
-        let is_new = !std::mem::replace(&mut state.kept, true);
-        if let Some(topic) = topic {
-            self.is_durable
-                .store(topic.retention.is_some() || self.has_rule.load(Ordering::Relaxed), Ordering::Relaxed);
-            // Also an empty one, because it is newer than the topics that other servers may still send.
-            state.topic = Some(Box::new(topic));
-        }
-        Ok(is_new)
+        state.is_permanent = is_permanent;
+        self.is_durable.store(is_durable, Ordering::Relaxed);
+        Ok(())
     }
 
-    /// Forgets the topic and the history, and no longer keeps the channel. Returns the bytes freed, and whether it was
-    /// kept.
-    pub fn delete(&self) -> (usize, bool) {
+    /// Sets the version of the metadata that its messages follow.
+    pub(crate) fn set_epoch(&self, epoch: i64) {
+        self.state.lock().epoch = epoch;
+    }
+
+    /// Applies the deletion with this version, unless the channel is newer: drops the history, and removes the channel from
+    /// use if it has no subscribers. Returns the bytes freed. `last_seq` is as for [`Channel::retire`].
+    pub(crate) fn delete(&self, version: i64, last_seq: &AtomicU64) -> usize {
         let mut state = self.state.lock();
-        let freed = state.forget();
-        state.topic = None;
-        self.is_durable.store(self.has_rule.load(Ordering::Relaxed), Ordering::Relaxed);
-        (freed, std::mem::take(&mut state.kept))
-    }
-
-    /// Sets whether the channel is durable regardless of its topic. Takes effect when the topic is next set or deleted.
-    pub(crate) fn set_has_rule(&self, has_rule: bool) {
-        self.has_rule.store(has_rule, Ordering::Relaxed);
-    }
-
-    /// The topic, if there is one.
-    pub fn topic(&self) -> Option<Topic> {
-        self.state.lock().topic.as_deref().filter(|topic| !topic.text.is_empty()).cloned()
+        if state.epoch >= version {
+            return 0;
+        }
+        if state.subscribers.is_some() {
+            state.epoch = version;
+        } else {
+            // The old epoch keeps the saver from writing its counts.
+            last_seq.fetch_max(state.seq, Ordering::AcqRel);
+            state.dead = true;
+            self.is_removed.store(true, Ordering::Relaxed);
+        }
+        state.forget()
     }
 
     /// Messages published since it was created.
@@ -450,7 +409,7 @@ impl Channel {
     /// the channel where that begins. Returns by how many bytes the channel's own past grew, if it did.
     pub fn leave_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
         let mut state = self.state.lock();
-        let State { seq, kept, dead, ref mut remembered, .. } = *state;
+        let State { seq, is_permanent, dead, ref mut remembered, .. } = *state;
         let mut log = history.log.lock();
         let (new, from) = (remembered.only_in_log(seq), remembered.wanted_from());
         let is_wanted_later = !is_saving && new > 0 && !dead;
@@ -459,7 +418,7 @@ impl Channel {
             log.list(self.clone(), from);
             return None;
         }
-        if is_wanted_later && log.is_short() && !kept && new > FEW {
+        if is_wanted_later && log.is_short() && !is_permanent && new > FEW {
             // It is busy, and somebody else's channel may be quiet.
             log.looked_at(0);
             let end = log.end();
@@ -479,18 +438,12 @@ impl Channel {
 
     /// What is to be saved, after [`History::next_changed`].
     pub fn unsaved(&self) -> Unsaved {
-        let known = self.known();
-        Unsaved { new: self.state.lock().remembered.unsaved(), ..known }
-    }
-
-    /// What is to be saved of it apart from its messages.
-    pub fn known(&self) -> Unsaved {
         let state = self.state.lock();
         Unsaved {
             last_seq: state.seq,
             messages: self.earlier + state.seq - self.base + state.committed,
-            kept: state.kept.then(|| state.topic.as_deref().cloned()),
-            new: None,
+            epoch: state.epoch,
+            new: state.remembered.unsaved(),
             is_gone: state.dead,
         }
     }
@@ -508,7 +461,7 @@ impl Channel {
         state.remembered.memory() as isize - before as isize
     }
 
-    /// Whether it may be removed: it is not kept and has no subscribers.
+    /// Whether it may be removed: it is not permanent and has no subscribers.
     pub fn is_idle(&self) -> bool {
         let state = self.state.lock();
         !state.dead && state.is_idle()
@@ -532,7 +485,7 @@ impl Channel {
     pub fn forget_past(&self, more_than: usize) -> Option<usize> {
         let mut state = self.state.lock();
         let freed = state.remembered.memory();
-        if more_than > 0 && (freed <= more_than || state.kept) {
+        if more_than > 0 && (freed <= more_than || state.is_permanent) {
             return None;
         }
         state.remembered.forget_past();
@@ -542,7 +495,7 @@ impl Channel {
 
 impl State {
     fn is_idle(&self) -> bool {
-        self.subscribers.is_none() && !self.kept && self.topic.is_none()
+        self.subscribers.is_none() && !self.is_permanent
     }
 
     /// Updates `matched`, the patterns that cover the channel. Returns them instead if they are too many to

@@ -2,16 +2,16 @@
 //! there is no room for more. Nothing here takes longer because there are many channels, so that no command does.
 
 use crate::batch::Batch;
-use crate::channel::{Channel, Dead, Topic};
+use crate::channel::{Channel, Dead, Retention};
 use crate::client::{Client, Subscription};
 use crate::eviction::IdleChannels;
 use crate::groups::group::ConsumerGroup;
 use crate::history::History;
 use crate::interest::InterestLog;
-use crate::kept::{Creator, Kept};
 use crate::matcher::{Matcher, PatternNode};
 use crate::memory;
 use crate::message::{Item, Published, Publisher, Reach, Run, Wanted};
+use crate::metadata::{Metadata, MetadataCache};
 use crate::quota::Tenant;
 use crate::remote::{self, Remote, RemoteShares, Share};
 use crate::tail::Tail;
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
 
 /// Channels that get a second chance when room is needed. It bounds the time of one publish. A guess.
@@ -81,10 +81,8 @@ pub struct Restored<'a> {
     pub messages: u64,
     /// Whether the database has messages of it, from any server.
     pub is_on_disk: bool,
-    /// `None` unless it is kept for good; then its topic, if one was ever set or removed.
-    pub kept: Option<Option<Topic>>,
-    /// When it was last deleted, in milliseconds since 1970.
-    pub deleted_ms: Option<i64>,
+    /// Whether it exists until it is deleted.
+    pub is_permanent: bool,
 }
 
 /// The channels and patterns of one server.
@@ -94,7 +92,7 @@ pub struct ChannelManager {
     pub matcher: Matcher,
     /// The same in alphabetical order, for lists.
     in_order: Mutex<BTreeMap<Arc<str>, Arc<Channel>>>,
-    /// Those that may be removed when there are too many: not kept, and without subscribers.
+    /// Those that may be removed when there are too many: not permanent, and without subscribers.
     idle: Mutex<IdleChannels>,
     /// What was published.
     pub history: History,
@@ -108,7 +106,10 @@ pub struct ChannelManager {
     remote: DashMap<Arc<str>, RemoteShares, foldhash::fast::RandomState>,
     /// What changed here since other servers were told.
     pub interest: InterestLog,
-    kept: Mutex<Kept>,
+    /// Topics, retention and permanence, as the database has them.
+    pub metadata: MetadataCache,
+    /// The version of the metadata at which new channels start.
+    epoch: AtomicI64,
     max_channels: usize,
 }
 
@@ -127,7 +128,8 @@ impl ChannelManager {
             subscriptions: AtomicU64::new(0),
             remote: DashMap::default(),
             interest: InterestLog::default(),
-            kept: Mutex::default(),
+            metadata: MetadataCache::default(),
+            epoch: AtomicI64::new(0),
             max_channels: limits.max_channels,
         }
     }
@@ -167,19 +169,16 @@ impl ChannelManager {
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
             let base = self.last_seq(&name).load(Ordering::Acquire);
-            let has_rule = self.history.rule(&name).is_some();
-            let is_on_disk = self.history.is_saved();
-            let mut channel = Channel::new(name, now.unix_ms, base, 0, is_on_disk, has_rule);
+            let mut channel = Channel::new(name, now.unix_ms, base, 0, self.history.is_saved());
+            // Under the entry's lock: `set_metadata` either finds the channel, or has updated the cache before.
+            channel.set_epoch(self.epoch.load(Ordering::Acquire));
+            let _ = self.configure(&channel);
             channel.opener = opener;
             channel.set_remote(remote);
             Arc::new(channel)
         });
         let channel = entry.clone();
         drop(entry);
-        if is_new && channel.is_durable() {
-            // The database does not know the rule for its messages.
-            self.history.note_changed(&channel);
-        }
         if is_new {
             self.in_order.lock().insert(channel.name.clone(), channel.clone());
             self.note_idle(&channel);
@@ -215,29 +214,18 @@ impl ChannelManager {
 
     /// Adds a channel of an earlier run of this server, before any client comes. Returns whether there was room.
     pub fn restore(&self, row: Restored<'_>) -> bool {
-        if let Some(at_ms) = row.deleted_ms {
-            self.kept.lock().note_deleted(row.name, at_ms);
-        }
-        let is_only_deleted = row.kept.is_none() && row.messages == 0 && !row.is_on_disk;
+        let is_only_deleted = !row.is_permanent && row.messages == 0 && !row.is_on_disk;
         if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_short() {
             self.last_seq(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
             return is_only_deleted;
         }
         let name: Arc<str> = row.name.into();
-        let has_rule = self.history.rule(&name).is_some();
-        let channel = Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages, true, has_rule);
-        if let Some(topic) = row.kept {
-            // It cannot be dead yet.
-            let _ = channel.keep(topic);
-            self.kept.lock().add(&name, None);
-        }
-        let channel = Arc::new(channel);
+        let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages, true));
+        // It cannot be dead yet.
+        let _ = self.configure(&channel);
         self.by_name.insert(name.clone(), channel.clone());
         self.in_order.lock().insert(name, channel.clone());
         self.note_idle(&channel);
-        if channel.is_durable() {
-            self.history.note_changed(&channel);
-        }
         true
     }
 
@@ -393,117 +381,45 @@ impl ChannelManager {
         (exists || sources.iter().any(|source| !source.is_empty())).then_some(sources)
     }
 
-    /// Deleted channels, as their topics.
-    pub fn deleted(&self) -> Vec<(Arc<str>, Topic)> {
-        let deleted = |(name, at_ms): (&Arc<str>, &i64)| {
-            (name.clone(), Topic { at_ms: *at_ms, is_deleted: true, ..Topic::default() })
-        };
-        self.kept.lock().deleted().iter().map(deleted).collect()
+    /// Returns the retention of a channel, or `None` unless it is durable.
+    pub fn retention(&self, name: &str) -> Option<Retention> {
+        self.metadata.retention(name).or_else(|| self.history.rule(name))
     }
 
-    /// When a channel was deleted, in milliseconds since 1970, if it is not kept again.
-    pub fn deleted_at(&self, name: &str) -> Option<i64> {
-        self.kept.lock().deleted().get(name).copied()
+    /// Makes new channels start at this version of the metadata. Call it before applying the changes up to it.
+    pub fn advance_metadata_version(&self, version: i64) {
+        self.epoch.store(version, Ordering::Release);
     }
 
-    /// Whether a client made a channel that did not exist before.
-    pub fn is_owner(&self, name: &str, client: &Client) -> bool {
-        self.kept.lock().is_owner(name, client.key)
+    /// Makes all channels continue at this version of the metadata, which may be an earlier one. Visits every channel.
+    pub fn reset_metadata_version(&self, version: i64) {
+        self.advance_metadata_version(version);
+        let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
+        channels.iter().for_each(|channel| channel.set_epoch(version));
     }
 
-    /// Drops the retention that a channel had in the database at startup, before a command deletes or replaces it.
-    pub fn clear_stored_retention(&self, name: &str) {
-        self.history.remove_stored_retention(name);
+    /// Applies the stored state of a channel. `deleted_version` is the version of its last deletion, or 0.
+    ///
+    /// A deletion that is new here drops the history. The subscribers stay.
+    pub fn set_metadata(&self, name: &str, metadata: Metadata, deleted_version: i64, now: Now) {
+        let is_permanent = metadata.is_permanent;
+        self.metadata.set(name, metadata, self.history.rule(name));
         if let Some(channel) = self.find(name) {
-            channel.set_has_rule(self.history.rule(name).is_some());
+            let freed = channel.delete(deleted_version, self.last_seq(name));
+            self.history.note_past(&channel, -(freed as isize));
         }
-    }
 
-    /// Deletes a channel with its topic and history. Its subscribers stay. Returns whether there was anything.
-    pub fn delete(&self, name: &str, at_ms: i64) -> bool {
-        self.clear_stored_retention(name);
-        let mut kept = self.kept.lock();
-        kept.note_deleted(name, at_ms);
-        let Some(channel) = self.find(name) else { return false };
-        let (freed, was_kept) = channel.delete();
-        self.history.note_deleted(&channel.name, at_ms);
-        if was_kept {
-            kept.remove(name);
-        }
-        drop(kept);
-        let retired = channel.retire(true, self.last_seq(name));
-        self.history.note_past(&channel, -((freed + retired.unwrap_or_default()) as isize));
-        if retired.is_some() {
-            self.remove(&channel);
-        }
-        was_kept || freed > 0
-    }
-
-    /// Ends a client's ownership of the channels that it created.
-    pub fn disown(&self, client: &Client) {
-        self.kept.lock().disown(client.key);
-    }
-
-    /// Ends the ownership of a channel, so that its creator cannot undo what an admin has set.
-    pub fn remove_owner(&self, name: &str) {
-        self.kept.lock().remove_owner(name);
-    }
-
-    /// Keeps a channel for good and sets the topic, if given. Returns whether that changed anything.
-    pub fn keep(
-        &self,
-        name: &str,
-        topic: Option<&Topic>,
-        creator: Option<Creator>,
-        now: Now,
-    ) -> Result<bool, Refusal> {
-        let tenant = creator.as_ref().map(|creator| creator.quota.tenant).unwrap_or_default();
-        let mut channel = self.open_as(name, || IdleChannels::key(tenant), now)?;
-        let mut kept = self.kept.lock();
-        let mut reservation = None;
-        if channel.kept().is_none() {
-            kept.check_capacity()?;
-            reservation = creator.map(|creator| kept.reserve(&channel.name, creator)).transpose()?;
-        }
-        let is_new = loop {
-            match channel.keep(topic.cloned()) {
-                Ok(is_new) => break is_new,
-                Err(Dead) => channel = self.reopen(&channel, now)?,
+        // Without room for it, a permanent channel gets its settings when it is opened.
+        while let Some(channel) = if is_permanent { self.open(name, now).ok() } else { self.find(name) } {
+            match self.configure(&channel) {
+                Ok(()) => return self.note_idle(&channel),
+                Err(Dead) => self.remove(&channel),
             }
-        };
-        if is_new {
-            kept.add(&channel.name, reservation);
         }
-        drop(kept);
-        self.history.note_changed(&channel);
-        self.note_idle(&channel);
-        Ok(is_new || topic.is_some())
     }
 
-    /// Another server keeps this channel, with this topic. The latest topic wins, and of two with the same time the
-    /// greater text, so that all servers choose the same one. Returns whether that changed anything here.
-    pub fn keep_latest(&self, name: &str, theirs: Topic, now: Now) -> bool {
-        if self.deleted_at(name).is_some_and(|at_ms| at_ms >= theirs.at_ms) {
-            return false;
-        }
-        let known = self.find(name).and_then(|channel| channel.kept()).flatten();
-        if theirs.is_deleted {
-            return known.is_none_or(|topic| topic.at_ms < theirs.at_ms) && self.delete(name, theirs.at_ms);
-        }
-        let retention = known.as_ref().and_then(|topic| topic.retention);
-        let known = known.as_ref().map_or((0, ""), |topic| (topic.at_ms, topic.text.as_str()));
-        let is_later = (theirs.at_ms, theirs.text.as_str()) > known;
-        let topic = is_later.then_some(theirs);
-        if topic.as_ref().is_some_and(|topic| topic.is_retention_removed) {
-            self.clear_stored_retention(name);
-        }
-        if topic.as_ref().is_some_and(|topic| topic.retention != retention) {
-            self.remove_owner(name);
-        }
-        self.keep(name, topic.as_ref(), None, now).unwrap_or_else(|refusal| {
-            log::debug!(channel = name; "cannot keep a channel of another server: {refusal}");
-            false
-        })
+    fn configure(&self, channel: &Channel) -> Result<(), Dead> {
+        channel.configure(self.metadata.is_permanent(&channel.name), self.retention(&channel.name).is_some())
     }
 
     /// Removes the handler of a client's subscription, if it still has that. Nothing is delivered to it while `flush` runs.
@@ -705,24 +621,5 @@ impl ChannelManager {
             }
         }
         false
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_deletion_that_removes_something_is_passed_on() {
-        let (channels, now) = (ChannelManager::new(&Limits::default()), Now::read());
-        let deletion = || Topic { at_ms: 5, is_deleted: true, ..Topic::default() };
-        assert!(!channels.keep_latest("a", deletion(), now), "there is no such channel");
-        assert_eq!(channels.deleted_at("a"), Some(5));
-        let older = Topic { text: "old".into(), at_ms: 4, ..Topic::default() };
-        assert!(!channels.keep_latest("a", older.clone(), now) && channels.find("a").is_none());
-        assert!(channels.keep_latest("a", Topic { at_ms: 6, ..older }, now));
-        let later = Topic { at_ms: 7, ..deletion() };
-        assert!(channels.keep_latest("a", later.clone(), now) && channels.find("a").is_none());
-        assert!(!channels.keep_latest("a", later, now), "it is known");
     }
 }

@@ -5,7 +5,7 @@ use super::hints::Hint;
 use super::tables::{ClientRow, Closed};
 use crate::services::{Offer, RemoteRequest};
 use hubbub_hub::once::Keys;
-use hubbub_hub::{self as hub, Item, Share, Topic, Wanted};
+use hubbub_hub::{self as hub, Item, Share, Wanted};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
@@ -100,8 +100,6 @@ pub enum Row {
     Client(String, ClientRow),
     /// A client disconnected.
     Closed(String, Closed),
-    /// A channel exists, with its topic.
-    Topic(String, Topic),
 }
 
 /// Everything but messages and requests.

@@ -176,7 +176,7 @@ pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> 
             {
                 let row = ChannelInfo {
                     name: channel.name.to_string(),
-                    topic: channel.topic().map(|t| t.text).unwrap_or_default(),
+                    topic: hub.channels.metadata.topic(&channel.name).map(|t| t.text).unwrap_or_default(),
                     subscribers: subscribers(hub, &channel.name, batch),
                     messages: channel.messages(),
                     created_at: Stamp::of(channel.created_ms).to_string(),
@@ -224,7 +224,7 @@ pub fn history(
         LookUp::Last { channel: name.to_owned(), since, limit, window }
     };
     let Some(channel) = hub.channels.find(name) else {
-        return (None, Some(query(history.rule(name).is_some(), Vec::new())));
+        return (None, Some(query(hub.channels.retention(name).is_some(), Vec::new())));
     };
 
     let past = channel.past(since, limit, history);

@@ -16,7 +16,7 @@ use event_listener::Event;
 use hubbub_hub::block::{Block, Encoded};
 use hubbub_hub::once::Taken;
 use hubbub_hub::{
-    seconds, Accepted, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Topic, Wanted,
+    seconds, Accepted, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Wanted,
 };
 use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::MAX_LINK_QUEUE;
@@ -310,14 +310,6 @@ impl Peers {
         }
     }
 
-    /// A channel was created here, or its topic was set.
-    pub fn topic_set(&self, channel: &str, topic: Topic, batch: &mut Batch) {
-        if self.any() {
-            let _own = self.told.lock();
-            self.tell(&[Row::Topic(channel.to_owned(), topic)], batch);
-        }
-    }
-
     /// Sends a durable run to all peers, even those without subscribers: each needs all runs to know that it has missed none.
     pub fn send_committed(&self, run: &Run<'_>, batch: &mut Batch) {
         if self.any() {
@@ -490,12 +482,6 @@ impl Peers {
                     announce_closed(hub, &peer.name, &id, &row, Some(&closed), &closed.reason, batch);
                 }
             }
-            Row::Topic(channel, topic) => {
-                // Forward the new topic: the server that set it may go before it has told all others.
-                if hub.channels.keep_latest(&channel, topic.clone(), batch.now) {
-                    self.topic_set(&channel, topic, batch);
-                }
-            }
         }
     }
 
@@ -536,7 +522,7 @@ impl Own {
             Row::Interest(pattern, share) => self.interest.set(pattern, share.clone()).0,
             Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
             Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
-            Row::Closed(..) | Row::Topic(..) => false,
+            Row::Closed(..) => false,
         }
     }
 }

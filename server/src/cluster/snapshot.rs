@@ -1,11 +1,11 @@
-//! Everything that a server tells another one over a new link: its subscriptions, services, clients and kept channels.
+//! Everything that a server tells another one over a new link: its subscriptions, services and clients.
 //! There may be a million, so they are collected in parts. What changes meanwhile is told as always.
 //! [`super::peers`] sends the parts.
 
 use super::frame::Row;
 use super::peers::row;
 use crate::services::Services;
-use hubbub_hub::{is_servers_own, Client, Hub, Topic};
+use hubbub_hub::{is_servers_own, Client, Hub};
 use hubbub_shared::names::Pattern;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -25,10 +25,9 @@ pub struct Snapshot {
 }
 
 enum Stage {
-    /// Channels after this one, with their topics.
+    /// Channels after this one.
     Channels(Arc<str>),
     Patterns(std::vec::IntoIter<Pattern>),
-    Deleted(std::vec::IntoIter<(Arc<str>, Topic)>),
     /// Services after this one.
     Services(Arc<str>),
     Clients(std::vec::IntoIter<Arc<Client>>),
@@ -52,9 +51,6 @@ impl Snapshot {
                     if !share.is_empty() && !is_servers_own(&channel.name) {
                         rows.push(Row::Interest(channel.name.to_string(), Some(share)));
                     }
-                    if let Some(topic) = channel.kept() {
-                        rows.push(Row::Topic(channel.name.to_string(), topic.unwrap_or_default()));
-                    }
                 }
                 match part.last() {
                     Some(channel) => Stage::Channels(channel.name.clone()),
@@ -75,14 +71,6 @@ impl Snapshot {
                     }
                 }
                 if patterns.len() > 0 {
-                    return Some(rows);
-                }
-                Stage::Deleted(hub.channels.deleted().into_iter())
-            }
-            Stage::Deleted(deleted) => {
-                let topic = |(name, topic): (Arc<str>, Topic)| Row::Topic(name.to_string(), topic);
-                rows.extend(deleted.by_ref().take(PART).map(topic));
-                if deleted.len() > 0 {
                     return Some(rows);
                 }
                 Stage::Services("".into())

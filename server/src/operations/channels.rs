@@ -1,29 +1,20 @@
 //! Commands about channels: which exist, who is subscribed, what was published.
 
-use super::context::{
-    done, gather, in_parts, moment, no_such_channel, short_text, when_known, Asker, Call, Caller, Outcome,
-    Result,
-};
-use super::durable::when_kept;
+use super::context::{gather, in_parts, moment, when_known, Asker, Call, Caller, Outcome, Result};
 use super::groups::{self, terms};
-use super::ownership::{check_owner, with_is_unused};
 use super::replay::{not_for_groups, Replay, Start};
 use super::{transfer, Server};
 use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
-use crate::retention;
-use hubbub_hub::{
-    is_servers_own, Batch, Channel, Client, Creator, Hub, Retention, Since, Stamp, Subscription, Terms, Topic,
-};
+use hubbub_hub::{is_servers_own, Batch, Client, Since, Subscription, Terms};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
 use hubbub_shared::cursor::Cursor;
-use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS, MIN_RETENTION};
+use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{channel_str, is_hubs_own, is_inbox, quote, ClientName, Pattern};
+use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::{Done, Reply, SubscribedReply, TopicReply};
-use hubbub_store::repository;
+use hubbub_shared::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -36,184 +27,6 @@ pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
     let matching = call.command.text("match")?.map(|p| p.into_owned());
     let pattern = matching.as_deref().map(Pattern::parse).transpose()?;
     gather(call, Question::Channels { matching }, |view| lists::channels(pattern, view), true, None)
-}
-
-pub(super) fn create(call: Call<'_>) -> Result<Outcome> {
-    let name = call.command.required("channel")?;
-    let name = channel_str(&name)?;
-    not_hubs_own(name, "create")?;
-    let topic = call.command.text("topic")?.map(|t| short_text(&t, "a topic")).transpose()?;
-    let retention = match call.command.text("keep")?.as_deref() {
-        None => None,
-        Some("none") => Some(None),
-        Some(time) => {
-            call.server.engine()?;
-            Some(Some(retention::parse(time).map_err(Refusal::bad_argument)?))
-        }
-    };
-    let channel = name.to_owned();
-    with_is_unused(call, name, move |asker, is_unused| {
-        let (server, caller, name) = (asker.server, asker.caller, channel.as_str());
-        let current = server.hub.channels.find(name).and_then(|channel| channel.kept()??.retention);
-        // Repeating the current retention is no change, so scripts can run `create` every time.
-        let is_change = retention.is_some_and(|new| new.is_none() || new != current);
-        if is_change && !is_unused && !server.access.is_plain() {
-            check_owner(server, caller, name, "change its retention")?;
-        }
-        if is_change && !server.access.is_plain() {
-            if server.access.is_admin(caller.login.as_deref()) {
-                server.hub.channels.remove_owner(name);
-            } else if let Some(Some(retention)) = retention {
-                check_minimum(retention, server)?;
-            }
-        }
-
-        let creator = creator(caller, server, is_unused);
-        let is_new =
-            server.keep(name, topic.clone(), retention, caller.name.as_str(), creator, asker.batch)?;
-        let said = if is_new { format!("created {name}") } else { format!("{name} exists already") };
-        Ok(when_kept(asker, name, Reply::Done(Done { said })))
-    })
-}
-
-/// Refuses a retention that is so short that it would erase what other users publish.
-fn check_minimum(Retention { seconds, bytes }: Retention, server: &Server) -> Result<()> {
-    let min_bytes = server.hub.limits.history_bytes as u64;
-    if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
-        || bytes.is_some_and(|bytes| bytes < min_bytes)
-    {
-        let message = format!("only an admin can set a retention below one day or {min_bytes} bytes");
-        return Err(Refusal::new(Code::NotAllowed, message));
-    }
-    Ok(())
-}
-
-/// The caller, if the channels that it creates count towards its limits.
-fn creator(caller: &Caller, server: &Server, is_owner: bool) -> Option<Creator> {
-    let client = caller.client.as_ref().filter(|_| !server.access.is_admin(caller.login.as_deref()))?;
-    Some(Creator { client: client.key, quota: client.quota()?, is_owner })
-}
-
-/// Refuses to `what` a channel of the hub.
-fn not_hubs_own(channel: &str, what: &str) -> Result<()> {
-    if is_hubs_own(channel) {
-        let message = format!("channels that start with $ belong to the hub; you cannot {what} them");
-        return Err(Refusal::new(Code::NotAllowed, message));
-    }
-    Ok(())
-}
-
-pub(super) fn delete(call: Call<'_>) -> Result<Outcome> {
-    let (server, caller) = (call.server, &*call.caller);
-    let name = call.command.required("channel")?;
-    let name = channel_str(&name)?.to_owned();
-    not_hubs_own(&name, "delete")?;
-    existing(&server.hub, &name)?;
-    check_owner(server, caller, &name, "delete it")?;
-    let is_trusted = server.access.is_plain() || server.access.is_admin(caller.login.as_deref());
-    let Some(store) = server.store.as_ref().filter(|_| !is_trusted) else {
-        return delete_channel(call.asker(), &name);
-    };
-
-    // The deletion cascades to rows that other users may own.
-    let channel = name.clone();
-    let is_used =
-        store.query(caller.client()?.tenant().id, move |sql| repository::has_pending_work(sql, &channel));
-    super::later(call.asker(), is_used, move |asker, is_used| {
-        if is_used? {
-            let message =
-                format!("{name} has schedules, jobs or a retained message, so only an admin can delete it");
-            return Err(Refusal::new(Code::NotAllowed, message));
-        }
-        delete_channel(asker, &name)
-    })
-}
-
-fn delete_channel(asker: Asker<'_>, name: &str) -> Result<Outcome> {
-    let Asker { server, caller, id, batch } = asker;
-    let channel = existing(&server.hub, name)?;
-    check_owner(server, caller, name, "delete it")?;
-    let known = channel.kept().flatten().map_or(0, |topic| topic.at_ms.saturating_add(1));
-    let at_ms = batch.now.unix_ms.max(known);
-    server.hub.channels.delete(name, at_ms);
-    server.cluster.peers.topic_set(name, Topic { at_ms, is_deleted: true, ..Topic::default() }, batch);
-
-    let said = format!("deleted {name}");
-    let Some(store) = &server.store else { return done(said) };
-    // Every transaction begins with the pending deletions, which cascade to the retained message.
-    let committed = store.transact(|_| Ok(()));
-    super::later(Asker { server, caller, id, batch }, committed, |asker, committed| {
-        committed?;
-        asker.server.cluster.peers.hints.announce(crate::engine::Hint::Retained);
-        done(said)
-    })
-}
-
-impl super::Server {
-    /// Keeps a channel for good, on all servers, and sets the topic, and whether its messages are durable, if given.
-    /// Returns whether that changed anything.
-    pub fn keep(
-        &self,
-        name: &str,
-        text: Option<String>,
-        retention: Option<Option<Retention>>,
-        by: &str,
-        creator: Option<Creator>,
-        batch: &mut Batch,
-    ) -> Result<bool> {
-        let channels = &self.hub.channels;
-        // Later than the topic that it replaces, even if the clock of the server that set that one is ahead.
-        let known = channels.find(name).and_then(|channel| channel.kept()).flatten();
-        let deleted_at = channels.deleted_at(name);
-        let last = known.as_ref().map(|topic| topic.at_ms).max(deleted_at);
-        let at_ms = batch.now.unix_ms.max(last.map_or(0, |at_ms| at_ms.saturating_add(1)));
-        // An empty topic shows servers that know of the deletion that the channel was created again.
-        let is_changed = text.is_some() || retention.is_some() || deleted_at.is_some();
-        let known = known.unwrap_or_default();
-        let topic = is_changed.then(|| Topic {
-            by: if text.is_some() { by.to_owned() } else { known.by },
-            text: text.unwrap_or(known.text),
-            at_ms,
-            retention: retention.unwrap_or(known.retention),
-            is_retention_removed: retention.map_or(known.is_retention_removed, |new| new.is_none()),
-            is_deleted: false,
-        });
-        if retention == Some(None) {
-            channels.clear_stored_retention(name);
-        }
-        let changed = channels.keep(name, topic.as_ref(), creator, batch.now)?;
-        if changed {
-            self.cluster.peers.topic_set(name, topic.unwrap_or_default(), batch);
-        }
-        Ok(changed)
-    }
-}
-
-fn existing(hub: &Hub, name: &str) -> Result<Arc<Channel>> {
-    let name = channel_str(name)?;
-    hub.channels.find(name).ok_or_else(|| no_such_channel(name))
-}
-
-pub(super) fn topic(call: Call<'_>) -> Result<Outcome> {
-    let name = call.command.required("channel")?;
-    let text = call.command.text("topic")?.map(|t| short_text(&t, "a topic")).transpose()?;
-    let channel = existing(&call.server.hub, &name)?;
-    let is_changed = text.is_some();
-    if is_changed {
-        not_hubs_own(&channel.name, "describe")?;
-        call.caller.may(Right::Write, Kind::Channel, &channel.name, &call.server.access)?;
-        let by = call.caller.name.as_str();
-        let creator = creator(call.caller, call.server, false);
-        call.server.keep(&channel.name, text, None, by, creator, call.batch)?;
-    }
-    let topic = existing(&call.server.hub, &name)?.topic();
-    let reply = Reply::Topic(TopicReply {
-        channel: channel.name.to_string(),
-        set_by: topic.as_ref().map(|t| t.by.clone()),
-        set_at: topic.as_ref().map(|t| Stamp::of(t.at_ms).to_string()),
-        topic: topic.map(|t| t.text).unwrap_or_default(),
-    });
-    Ok(if is_changed { when_kept(call.asker(), &channel.name, reply) } else { Outcome::Reply(reply) })
 }
 
 /// The patterns of a `subscribe` or `unsubscribe`. In JSON they are in `channel` or `channels`.

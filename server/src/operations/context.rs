@@ -8,7 +8,7 @@ use crate::cluster::lists::{self, Listing, Merge};
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
-use crate::engine::{AclSync, Engine, Inboxes};
+use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
@@ -46,6 +46,8 @@ pub struct Server {
     pub(super) token_quota: WindowQuota,
     /// Commits changes to `access`, and follows those of other servers.
     pub acl: Arc<AclSync>,
+    /// Commits changes to channel metadata, and follows those of other servers.
+    pub channel_sync: Arc<ChannelSync>,
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
@@ -72,9 +74,11 @@ impl Server {
         let Limits { max_line, max_frame, .. } = hub.limits;
         let (max_line, max_frame) = (max_line.min(MAX_LOGIN), max_frame.min(MAX_LOGIN));
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
+        let quotas = Quotas::new(hub.limits.clone(), cluster.access.allowance);
         Server {
             strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
-            quotas: Quotas::new(hub.limits.clone(), cluster.access.allowance),
+            channel_sync: ChannelSync::new(hub.clone(), cluster.clone(), quotas.clone()).into(),
+            quotas,
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             acl: AclSync::new(cluster.clone()).into(),
             inboxes: Arc::default(),

@@ -73,7 +73,7 @@ impl Server {
         }
         let namesakes = self.hub.groups.all().into_iter().filter(|other| other.key.1 == *name);
         let owners = namesakes.map(|other| other.owner()).collect::<HashSet<_>>().len() as u64;
-        let retention = self.hub.channels.history.rule(&format!("$dead.{name}"));
+        let retention = self.hub.channels.retention(&format!("$dead.{name}"));
         if let Some(bytes) = retention.and_then(|retention| retention.bytes).filter(|_| owners > 1) {
             // Halved, because the retained letters can span two windows of the quota.
             quotas.push((format!("{}/{name}", owner.namespace()), bytes / owners / 2));

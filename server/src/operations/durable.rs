@@ -1,11 +1,11 @@
 //! Publishing to durable channels. A run is committed to disk first; then it is delivered, and the publisher gets its
 //! replies. If the disk refuses, nobody receives anything.
 
-use super::context::{Asker, Outcome, Server};
+use super::context::Server;
 use super::enqueue::matching_groups;
 use super::publish::deliver;
 use crate::engine::GroupJob;
-use crate::store::{as_stored, save_channel, Job};
+use crate::store::{as_keep, as_stored, Job};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::tail::LocalPublisher;
@@ -17,11 +17,10 @@ use hubbub_shared::encoding::{Out, PublishedRef};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::Reply;
+use hubbub_store::repository::channels;
 use hubbub_store::repository::queue::{self, Lease};
 use hubbub_store::{self as store, Adds, Error, Transaction};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// A reply to one message of a run, with the id of its command.
@@ -115,11 +114,6 @@ impl Durable {
     /// The same without its publisher, who is told that nobody knows what became of it.
     pub fn unanswered(&self) -> Durable {
         Durable { client: None, pending: None, echo: true, acks: Vec::new(), receipt: None, ..self.clone() }
-    }
-
-    /// Records that its transaction has failed.
-    pub fn roll_back(&self) {
-        self.channel.is_retention_stored.store(false, Ordering::Relaxed);
     }
 
     /// Queues the run for the database writer.
@@ -243,11 +237,14 @@ impl Job for Durable {
                 return Ok(());
             }
         }
-        if !self.channel.is_retention_stored.swap(true, Ordering::Relaxed) {
-            // After a crash, a start without `--keep` would take the channel for an ordinary one, and trim it.
-            save_channel(transaction, &self.channel, &self.channel.known(), hub)?;
-        }
         let name = &self.channel.name;
+        if !transaction.channel_state(name)?.is_durable {
+            // Otherwise a server without the rule would take the channel for an ordinary one, and trim it.
+            if let Some(rule) = hub.channels.history.rule(name) {
+                channels::set_retention(transaction, &[(name, as_keep(rule))], i64::MAX)?;
+            }
+        }
+
         // The ids of a channel that has become durable must continue to ascend.
         let (history, mut previous) = (&hub.channels.history, transaction.last_position()?);
         history.observe(previous.max(transaction.last_place_of(name)?));
@@ -323,7 +320,6 @@ impl Job for Durable {
 
     fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
         if let Err(refusal) = result.and_then(|()| self.deliver(hub, batch)) {
-            self.roll_back();
             self.refuse(&refusal, hub, batch);
             if let Some(receipt) = &self.receipt {
                 let _ = receipt.try_send(Err(refusal));
@@ -372,39 +368,6 @@ impl Job for Doubt {
     }
 }
 
-/// A channel that was created or described, and the reply that waits until the disk knows.
-struct Kept {
-    channel: Arc<Channel>,
-    pending: PendingCommand,
-    id: Option<Box<str>>,
-    reply: Reply,
-}
-
-impl Job for Kept {
-    fn bytes(&self) -> usize {
-        0
-    }
-
-    fn adds(&self) -> Vec<Adds> {
-        vec![Adds { channel: self.channel.name.to_string(), keys: Vec::new() }]
-    }
-
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        save_channel(transaction, &self.channel, &self.channel.known(), hub)
-    }
-
-    fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
-        match result {
-            // Other channels go on in memory.
-            Err(refusal) if self.channel.is_durable() => {
-                hub.refuse(self.pending.client(), self.id.as_deref(), &refusal, batch);
-            }
-            _ => drop(hub.tell(self.pending.client(), &Out::Ok(self.id.as_deref(), &self.reply), 0, batch)),
-        }
-        hub.counters.replies.add(1);
-    }
-}
-
 /// Returns the `origin` of durable messages.
 fn origin(hub: &Hub) -> &str {
     hub.channels.tail.origin().map_or(&hub.origin, |origin| origin)
@@ -412,19 +375,5 @@ fn origin(hub: &Hub) -> &str {
 
 /// Whether a shared database has all of a channel, so that no other server has to be asked.
 pub fn is_shared(name: &str, hub: &Hub) -> bool {
-    let has_rule = || hub.channels.history.rule(name).is_some();
-    hub.channels.tail.origin().is_some()
-        && hub.channels.find(name).map_or_else(has_rule, |channel| channel.is_durable())
-}
-
-/// Replies when the disk knows what was said of a channel.
-pub fn when_kept(asker: Asker<'_>, name: &str, reply: Reply) -> Outcome {
-    let Asker { server, caller, id, .. } = asker;
-    let channel = server.hub.channels.find(name);
-    let (Some(store), Some(channel), Some(client)) = (&server.store, channel, &caller.client) else {
-        return Outcome::Reply(reply);
-    };
-    let (pending, id) = (PendingCommand::new(client), id.map(Into::into));
-    store.write(Box::new(Kept { channel, pending, id, reply }));
-    Outcome::Later
+    hub.channels.tail.origin().is_some() && hub.channels.retention(name).is_some()
 }

@@ -133,7 +133,6 @@ impl Server {
 
     /// Drops the state that belonged to a connection's previous principal, and gives the connection a new name.
     fn clear_identity(&self, client: &Arc<Client>, name: Option<ClientName>, batch: &mut Batch) {
-        self.hub.channels.disown(client);
         if client.welcome().is_some() {
             client.set_welcome("");
         }

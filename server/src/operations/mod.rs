@@ -18,6 +18,7 @@ mod incoming;
 mod latest;
 mod logins;
 mod membership;
+mod metadata;
 mod mqtt;
 mod offline;
 mod ongoing;
@@ -40,6 +41,7 @@ pub use incoming::Incoming;
 pub use latest::follow_latest;
 pub use logins::Check;
 pub use membership::group_definition;
+pub use metadata::ChannelUpdate;
 pub use ongoing::Ongoing;
 pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
 pub use replay::Start;
@@ -88,9 +90,9 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Unban => access::unban,
         Op::Drain | Op::Shutdown => server::drain,
         Op::Channels => channels::channels,
-        Op::Create => channels::create,
-        Op::Delete => channels::delete,
-        Op::Topic => channels::topic,
+        Op::Create => metadata::create,
+        Op::Delete => metadata::delete,
+        Op::Topic => metadata::topic,
         Op::Subscribe => channels::subscribe,
         Op::Unsubscribe => channels::unsubscribe,
         Op::Ack => groups::ack,

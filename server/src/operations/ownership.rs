@@ -3,72 +3,101 @@
 //! ACLs grant reading and publishing. Erasing a channel's history, or consuming messages on behalf of other
 //! subscribers, takes more than that, and is authorized here.
 
-use super::context::{ask_then, Asker, Call, Caller, Outcome, Result, Server};
+use super::context::{ask_then, Asker, Caller, Outcome, Result, Server};
 use crate::access::digest;
 use crate::cluster::lists;
 use crate::cluster::questions::{Question, DISK_DEADLINE};
-use crate::services::{Answers, Asked, LookUp};
+use crate::services::Answers;
 use hubbub_hub::groups::Key;
-use hubbub_hub::{Batch, Client, Hub, Login, Principal, Since, Subscription};
+use hubbub_hub::{Batch, Client, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
+use hubbub_store::repository::channels::Metadata;
 use std::sync::Arc;
 
-/// Checks that the caller is an admin, or created the channel on this connection and may read it.
-pub(super) fn check_owner(server: &Server, caller: &Caller, channel: &str, action: &str) -> Result<()> {
-    let is_creator =
-        caller.client.as_ref().is_some_and(|client| server.hub.channels.is_owner(channel, client));
-    if server.access.is_admin(caller.login.as_deref())
-        || is_creator && caller.may(Right::Read, Kind::Channel, channel, &server.access).is_ok()
-    {
-        return Ok(());
-    }
-    let message = format!("only an admin, or the connection that created the channel, can {action}");
-    Err(Refusal::new(Code::NotAllowed, message))
+/// A caller's standing with regard to one channel, for a transaction that compares it with the stored owner.
+pub(super) struct Authority {
+    /// What is stored as the owner of the caller's channels, or `None` for an admin.
+    pub identity: Option<String>,
+    /// Whether the identity is a connection, not an account.
+    pub is_anonymous: bool,
+    /// Whether the caller is an admin, or the hub has no access control.
+    pub is_trusted: bool,
+    may_read: bool,
 }
 
-/// Finds out whether a channel is unused, and then runs `finish`. Creating an unused channel makes the caller its owner.
+impl Authority {
+    /// The authority of admins, and of the hub itself.
+    pub const OPERATOR: Authority =
+        Authority { identity: None, is_anonymous: false, is_trusted: true, may_read: true };
+
+    pub fn of(server: &Server, caller: &Caller, channel: &str) -> Authority {
+        if server.access.is_admin(caller.login.as_deref()) {
+            return Authority::OPERATOR;
+        }
+        let is_anonymous = *caller.principal() == Principal::Anonymous;
+        // Neither identity is ever reused, so the channels of a deleted account or a closed connection pass to the operator.
+        let identity = if is_anonymous {
+            // A proxy's connection carries the requests of several addresses.
+            let connection = caller.client.as_ref().map(|client| client.id).unwrap_or_default();
+            format!("connection/{connection}/{:x}", server.tenant_of(caller).id)
+        } else {
+            format!("account/{}", caller.principal().namespace())
+        };
+        Authority {
+            identity: Some(identity),
+            is_anonymous,
+            is_trusted: server.access.is_plain(),
+            may_read: caller.may(Right::Read, Kind::Channel, channel, &server.access).is_ok(),
+        }
+    }
+
+    pub fn is_admin(&self) -> bool {
+        self.identity.is_none()
+    }
+
+    /// Checks that the caller is an admin, or owns the channel and may read it.
+    pub fn check_owner(&self, channel: &Metadata, action: &str) -> Result<()> {
+        if self.is_admin() || self.may_read && channel.owner == self.identity {
+            return Ok(());
+        }
+        Err(Refusal::new(Code::NotAllowed, format!("only the channel's owner or an admin can {action}")))
+    }
+}
+
+/// Finds out whether no server has messages of a channel in memory, and then runs `finish`.
 ///
-/// A channel that is absent from memory may have history in the database or on another server, so these are asked too.
-/// If one does not answer, the channel counts as used.
+/// The database does not know the unsaved messages of other servers. If one does not answer, the channel counts as used.
 pub(super) fn with_is_unused(
-    call: Call<'_>,
-    channel: &str,
-    finish: impl Fn(Asker<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+    asker: Asker<'_>,
+    channel: String,
+    finish: impl FnOnce(Asker<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let Server { hub, access, services, cluster, .. } = call.server;
-    if access.is_plain() || access.is_admin(call.caller.login.as_deref()) {
-        return finish(call.asker(), hub.channels.find(channel).is_none());
+    let Server { hub, access, cluster, .. } = asker.server;
+    if access.is_plain() || access.is_admin(asker.caller.login.as_deref()) {
+        return finish(asker, hub.channels.find(&channel).is_none());
     }
 
-    let (channel, since, limit) = (channel.to_owned(), Since::Start, 1);
-    let look_up =
-        services.archive.get().map(|_| LookUp::Last { channel: channel.clone(), since, limit, window: None });
-    let to = Asked { look_up, ..cluster.everyone() };
-    let is_unused = is_unused_here(hub, &channel, call.batch) && to.missing.is_empty();
-    if !is_unused || to.is_nobody() {
-        return finish(call.asker(), is_unused);
+    let (to, since, limit) = (cluster.everyone(), Since::Start, 1);
+    let question = Question::History { channel: channel.clone(), limit, since };
+    let is_complete = to.missing.is_empty();
+    let finish = move |asker: Asker<'_>, is_unused_elsewhere: bool| {
+        asker.caller.may(Right::Write, Kind::Channel, &channel, &asker.server.access)?;
+        let (here, _) = lists::history(&asker.server.hub, &channel, limit, since, asker.batch);
+        finish(asker, is_unused_elsewhere && has_no_messages(here))
+    };
+    if !is_complete || to.servers.is_empty() {
+        return finish(asker, is_complete);
     }
 
-    let collect = |from: Answers<'_>| {
+    let are_empty = |from: Answers<'_>| {
         let is_empty = |answer: &str| serde_json::from_str(answer).is_ok_and(has_no_messages);
         from.missing.is_empty() && from.answers.iter().all(|answer| answer.as_deref().is_ok_and(is_empty))
     };
-    let question = Question::History { channel: channel.clone(), limit, since };
-    ask_then(call.asker(), &question, to, DISK_DEADLINE, collect, move |asker, are_empty| {
-        asker.caller.may(Right::Write, Kind::Channel, &channel, &asker.server.access)?;
-        let is_unused = are_empty && is_unused_here(&asker.server.hub, &channel, asker.batch);
-        finish(asker, is_unused)
-    })
-}
-
-fn is_unused_here(hub: &Hub, name: &str, batch: &mut Batch) -> bool {
-    hub.channels.history.rule(name).is_none()
-        && hub.channels.find(name).is_none_or(|channel| channel.kept().is_none())
-        && has_no_messages(lists::history(hub, name, 1, Since::Start, batch).0)
+    ask_then(asker, &question, to, DISK_DEADLINE, are_empty, finish)
 }
 
 fn has_no_messages(history: Option<HistoryReply>) -> bool {

@@ -2,10 +2,12 @@
 //! earlier time (`import`). `hubbub history --export` and `hubbub import` use them.
 
 use super::channels::since;
-use super::context::{ask, ask_disk, in_parts, no_such_channel, Asker, Call, Outcome, Result};
+use super::context::{ask, ask_disk, in_parts, later, no_such_channel, Asker, Call, Outcome, Result};
+use super::metadata::ChannelUpdate;
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
 use crate::services::{Asked, Import, LookUp, Page};
+use futures::future::try_join_all;
 use hubbub_hub::check_size;
 use hubbub_hub::{is_servers_own, Since};
 use hubbub_shared::command::Value;
@@ -78,21 +80,28 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
         let headers = message.headers.as_ref().and_then(|headers| serde_json::to_string(headers).ok());
         check_size(message.data.get(), headers.as_deref(), &server.hub.limits)?;
     }
-    let channels: BTreeSet<&str> = messages.iter().map(|message| message.channel.as_str()).collect();
-    let (hub, mut recent) = (&server.hub, BTreeSet::new());
-    for name in channels {
-        // Otherwise it could go, with what it has on disk, before anybody has published to it.
-        server.keep(name, None, None, caller.name.as_str(), None, batch)?;
-        let Some(channel) = hub.channels.find(name) else { return Err(no_such_channel(name)) };
-        if !channel.is_durable() {
-            recent.insert(name.to_owned());
-        }
-        // From now on, readers look for older messages on disk.
-        hub.channels.history.saved(&channel, 0);
-    }
+
+    // A channel that is not permanent could be evicted, together with its stored messages.
+    let channels: BTreeSet<String> = messages.iter().map(|message| message.channel.clone()).collect();
+    let create =
+        |name: &String| server.update_channel(Some(caller), name, ChannelUpdate::default(), batch.now);
+    let new = channels.iter().filter(|name| !server.hub.channels.metadata.is_permanent(name));
+    let created = try_join_all(new.map(create).collect::<Result<Vec<_>>>()?);
+    later(Asker { server, caller, id: command.id, batch }, created, |asker, created| {
+        created?;
+        store_messages(asker, channels, messages)
+    })
+}
+
+fn store_messages(
+    asker: Asker<'_>,
+    mut channels: BTreeSet<String>,
+    messages: Vec<Message>,
+) -> Result<Outcome> {
+    let hub = &asker.server.hub;
+    channels.retain(|name| hub.channels.retention(name).is_none());
     let keep = hub.channels.history.keep;
-    let import = Import { messages, recent, most: (keep.messages as u64, keep.bytes as u64) };
-    let asker = Asker { server, caller, id: command.id, batch };
+    let import = Import { messages, recent: channels, most: (keep.messages as u64, keep.bytes as u64) };
     ask_disk(asker, LookUp::Import(import), |from| match from.answers.into_iter().next() {
         Some(Ok(added)) => Ok(Reply::Import(ImportReply { added: added.parse().unwrap_or_default() })),
         Some(Err(refusal)) => Err(refusal),

@@ -15,16 +15,17 @@ mod transact;
 pub use acl::has_acl;
 pub use archive::{message, OnDisk};
 pub use clock::ClockMonitor;
-pub use policy::RetentionPolicy;
-pub use saver::{as_stored, save_channel};
+pub use policy::{as_keep, as_retention, RetentionPolicy};
+pub use saver::as_stored;
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, Hub, Restored, Retention, Topic};
+use hubbub_hub::{memory, Batch, Hub, Restored};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
-use hubbub_store::{self as store, Adds, Database, Durability, Error, Kind, Promise, Reader, Transaction};
+use hubbub_store::repository::{channels, history};
+use hubbub_store::{Adds, Database, Durability, Error, Kind, Promise, Reader, Transaction};
 use parking_lot::{Condvar, Mutex};
 use saver::{NextSave, Saver};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -70,40 +71,33 @@ pub type Then = Box<dyn FnOnce(&Hub, &mut Batch) + Send>;
 /// Reads something, and returns what follows.
 type Read = Box<dyn FnOnce(&mut dyn Reader) -> Then + Send>;
 
-/// Gives the hub what earlier runs of the server left in the database. Call it before any client comes.
-pub fn restore(database: &dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
+/// Gives the hub what earlier runs of the server left in the database, and applies the `--keep` rules to the stored
+/// channels. Call it before any client comes.
+pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
     let (mut reader, last_place) = (database.reader()?, database.last_place());
     let server = database.server();
     hub.channels.history.resume(server, last_place);
-    let mut left_out = 0;
+    let (mut left_out, mut new_retention) = (0, Vec::new());
+    let read_at = channels::version(&mut *reader)?;
     reader.channels(&mut |row| {
-        let stored =
-            row.keep.map(|keep| Retention { seconds: keep.ms.map(|ms| ms / 1000), bytes: keep.bytes });
-        let default = hub.channels.history.default_retention(row.name);
-        let retention =
-            stored.filter(|stored| Some(*stored) != default && !policy.replaces(row.name, *stored));
-        if let Some(retention) = retention {
-            hub.channels.history.set_stored_retention(row.name, retention);
-        }
-        let topic = |topic: store::Topic<'_>| Topic {
-            text: topic.text.to_owned(),
-            by: topic.by.to_owned(),
-            at_ms: topic.at_ms,
-            retention,
-            ..Topic::default()
-        };
+        new_retention.extend(
+            policy.new_retention(&row, &hub.channels.history).map(|keep| (row.name.to_owned(), keep)),
+        );
         let restored = hub.channels.restore(Restored {
             name: row.name,
             created_ms: row.created_ms,
             last_seq: row.last_seq,
             messages: row.published,
             is_on_disk: row.has_messages,
-            kept: row.stays.then(|| row.topic.map(topic)),
-            deleted_ms: row.deleted_ms,
+            is_permanent: row.stays,
         });
         left_out += usize::from(!restored);
     })?;
-    let position = store::repository::history::last_position(&mut *reader)?;
+    // A full disk must not prevent the start that frees space.
+    if let Err(error) = policy::store_retention(database, &new_retention, read_at) {
+        log::warn!("cannot apply --keep to the stored channels: {error}");
+    }
+    let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
     hub.channels.tail.start(database.origin(), position);
     if left_out > 0 {
@@ -144,6 +138,8 @@ struct Queue {
     bytes: usize,
     /// Whether a channel has changed since the writer found none.
     has_changes: bool,
+    /// Whether a command has made messages obsolete.
+    wants_clean: bool,
     is_closing: bool,
 }
 
@@ -200,6 +196,12 @@ impl Store {
         let mut queue = self.shared.queue.lock();
         queue.bytes += job.bytes();
         queue.jobs.push(job);
+        self.shared.more.notify_one();
+    }
+
+    /// Makes the writer delete obsolete messages now, instead of at its next interval.
+    pub fn clean_soon(&self) {
+        self.shared.queue.lock().wants_clean = true;
         self.shared.more.notify_one();
     }
 
@@ -298,11 +300,15 @@ impl Writer {
     }
 
     /// Waits for jobs, or until channels are to be saved.
-    fn next_jobs(&self, next: &mut NextSave) -> (Vec<Box<dyn Job>>, bool) {
+    fn next_jobs(&mut self, next: &mut NextSave) -> (Vec<Box<dyn Job>>, bool) {
         let mut queue = self.shared.queue.lock();
         loop {
             if let Some(at) = next.on_change.take_if(|_| std::mem::take(&mut queue.has_changes)) {
                 next.at = next.at.min(at);
+            }
+            if std::mem::take(&mut queue.wants_clean) {
+                next.at = Instant::now();
+                self.saver.next_clean = next.at;
             }
             if !queue.jobs.is_empty() || queue.is_closing {
                 break;

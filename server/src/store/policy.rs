@@ -2,13 +2,16 @@
 //!
 //! They are rows of the table `access`, under keys of their own. Runs once at startup, before the writer thread.
 
-use hubbub_hub::Retention;
+use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
-use hubbub_store::{Database, Durability, Error};
+use hubbub_store::repository::channels;
+use hubbub_store::{Adds, Channel, Database, Durability, Error, Keep};
 use std::collections::HashMap;
 
 /// The prefix of their keys.
 const PREFIX: &str = "policy/";
+/// Channels whose retention one transaction changes. A guess at ten milliseconds.
+const BATCH: usize = 1_000;
 
 /// The retention options of this run and of earlier runs.
 pub struct RetentionPolicy {
@@ -59,11 +62,24 @@ impl RetentionPolicy {
         transaction.commit()
     }
 
+    /// Returns the retention that the rules of this run give to a stored channel, if that changes it.
+    pub(super) fn new_retention(&self, channel: &Channel<'_>, history: &History) -> Option<Keep> {
+        let rule = history.rule(channel.name)?;
+        let applies = match channel.keep.map(as_retention) {
+            None => channel.stays || channel.has_messages,
+            Some(stored) if stored == rule => false,
+            Some(stored) => {
+                Some(stored) == history.default_retention(channel.name) || self.replaces(channel.name, stored)
+            }
+        };
+        applies.then(|| as_keep(rule))
+    }
+
     /// Returns whether the first matching `--keep` rule replaces the stored retention of a channel.
     ///
     /// A rule may always extend it. It may shorten it only if it came from a pattern that is still configured, and so
     /// neither from a command nor from a rule that was omitted.
-    pub(super) fn replaces(&self, channel: &str, stored: Retention) -> bool {
+    fn replaces(&self, channel: &str, stored: Retention) -> bool {
         let mut matching = self.rules.iter().filter(|(pattern, _)| pattern.matches(channel));
         let Some((_, rule)) = matching.clone().next() else { return false };
         let at_least =
@@ -71,6 +87,33 @@ impl RetentionPolicy {
         let extends = at_least(rule.seconds, stored.seconds) && at_least(rule.bytes, stored.bytes);
         extends || matching.any(|(pattern, _)| self.stored.contains_key(&rule_key(pattern, stored)))
     }
+}
+
+/// Stores the retention of channels, except for those that a command has changed since the version `read_at`.
+pub(super) fn store_retention(
+    database: &mut dyn Database,
+    changes: &[(String, Keep)],
+    read_at: i64,
+) -> Result<(), Error> {
+    for batch in changes.chunks(BATCH) {
+        let adds: Vec<_> =
+            batch.iter().map(|(name, _)| Adds { channel: name.clone(), keys: Vec::new() }).collect();
+        let batch: Vec<_> = batch.iter().map(|(name, keep)| (name.as_str(), *keep)).collect();
+        let mut transaction = database.begin(Durability::Soon, &adds)?;
+        channels::set_retention(&mut *transaction, &batch, read_at)?;
+        transaction.commit()?;
+    }
+    Ok(())
+}
+
+/// Converts a retention to its stored form.
+pub fn as_keep(Retention { seconds, bytes }: Retention) -> Keep {
+    Keep { ms: seconds.map(|seconds| seconds.saturating_mul(1000)), bytes }
+}
+
+/// Converts a stored retention.
+pub fn as_retention(Keep { ms, bytes }: Keep) -> Retention {
+    Retention { seconds: ms.map(|ms| ms / 1000), bytes }
 }
 
 fn rule_key(pattern: &Pattern, Retention { seconds, bytes }: Retention) -> String {

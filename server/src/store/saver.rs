@@ -1,4 +1,4 @@
-//! Saves channels that have changed: their new messages, their counts and topics. Used only by the writer's thread.
+//! Saves channels that have changed: their new messages and their counts. Used only by the writer's thread.
 //!
 //! It takes its time: if more is published than the disk takes, some channels wait, and their older messages are out of
 //! date before they are saved.
@@ -6,8 +6,8 @@
 use super::clock::ClockMonitor;
 use super::Then;
 use async_channel::Sender;
-use hubbub_hub::{Channel, Hub, Now, Past, Retention, SysEvent, Topic, Unsaved};
-use hubbub_store::{self as store, Adds, Database, Durability, Error, Kind, Record, Transaction};
+use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
+use hubbub_store::{Adds, Database, Durability, Error, Kind, Record, Transaction};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ pub struct Saver {
     pub problem: Option<Kind>,
     pub(super) clock: Arc<Mutex<ClockMonitor>>,
     /// When to delete old messages again.
-    next_clean: Instant,
+    pub(super) next_clean: Instant,
     /// When to sync what was saved, if it is not yet.
     next_sync: Option<Instant>,
 }
@@ -168,19 +168,16 @@ impl Saver {
         Ok(())
     }
 
-    /// Writes something in one transaction, after the channels that were deleted before. Tries again if another server was
-    /// in the way.
+    /// Writes something in one transaction. Tries again if another server was in the way.
     pub fn transact(
         &mut self,
         durability: Durability,
         adds: &[Adds],
         mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let deleted = self.hub.channels.history.take_deleted();
         let mut tries = 0;
         let written = loop {
             let written = self.database.begin(durability, adds).and_then(|mut transaction| {
-                deleted.iter().try_for_each(|(name, at_ms)| transaction.delete_channel(name, *at_ms))?;
                 write(&mut *transaction)?;
                 transaction.commit()
             });
@@ -189,11 +186,6 @@ impl Saver {
                 break written;
             }
         };
-        if written.is_err() {
-            self.hub.channels.history.not_deleted(deleted);
-        } else if !deleted.is_empty() {
-            self.next_clean = Instant::now();
-        }
         self.note(&written);
         written
     }
@@ -231,15 +223,15 @@ fn save(
     hub: &Hub,
 ) -> Result<(), Error> {
     let (name, keep) = (&*channel.name, hub.channels.history.keep);
+    if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
+        // The channel was deleted, and these messages with it. The cache follows soon.
+        return Ok(());
+    }
     if unsaved.is_gone && !channel.is_durable() {
         // There was no room for it in memory. If it is back, it goes on with what it had.
         return if hub.channels.find(name).is_none() { transaction.forget_channel(name) } else { Ok(()) };
     }
-    if unsaved.kept.is_some() || channel.is_durable() {
-        save_channel(transaction, channel, unsaved, hub)?;
-    } else {
-        transaction.count(name, unsaved.last_seq, unsaved.messages, channel.created_ms)?;
-    }
+    transaction.count(name, unsaved.last_seq, unsaved.messages, channel.created_ms)?;
     for (seq, record) in unsaved.new.iter().flat_map(|new| new.iter()) {
         transaction.save(name, &as_stored(seq, &hub.origin, &record))?;
     }
@@ -247,32 +239,6 @@ fn save(
         true => Ok(()),
         false => transaction.trim(name, keep.messages as u64, keep.bytes as u64),
     }
-}
-
-/// Saves what is known of a channel apart from its messages.
-pub fn save_channel(
-    transaction: &mut dyn Transaction,
-    channel: &Channel,
-    unsaved: &Unsaved,
-    hub: &Hub,
-) -> Result<(), Error> {
-    let name = &*channel.name;
-    let topic = unsaved.kept.as_ref().and_then(Option::as_ref);
-    let retention = topic.and_then(|topic| topic.retention).or_else(|| hub.channels.history.rule(name));
-    transaction.set_channel(&store::Channel {
-        name,
-        created_ms: channel.created_ms,
-        last_seq: unsaved.last_seq,
-        published: unsaved.messages,
-        stays: unsaved.kept.is_some(),
-        topic: topic.map(|Topic { text, by, at_ms, .. }| store::Topic { text, by, at_ms: *at_ms }),
-        keep: retention.map(|Retention { seconds, bytes }| store::Keep {
-            ms: seconds.map(|seconds| seconds.saturating_mul(1000)),
-            bytes,
-        }),
-        deleted_ms: hub.channels.deleted_at(name),
-        ..store::Channel::default()
-    })
 }
 
 /// A message, as the database has it.

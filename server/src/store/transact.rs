@@ -4,7 +4,7 @@ use super::{Job, Store};
 use futures::channel::oneshot;
 use hubbub_hub::{Batch, Hub};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::{Durability, Error, Reader, Transaction};
+use hubbub_store::{Adds, Durability, Error, Reader, Transaction};
 use std::future::Future;
 
 impl Store {
@@ -21,7 +21,20 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, work, |_| false)
+        self.submit(Durability::Disk, None, work, |_| false)
+    }
+
+    /// Like [`Store::transact`], with a channel locked from the start of the transaction.
+    pub fn transact_channel<T, W>(
+        &self,
+        channel: String,
+        work: W,
+    ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Disk, Some(channel), work, |_| false)
     }
 
     /// Like [`Store::transact`], for a change to access control. `writes_acl` is [`Job::writes_acl`] for its result.
@@ -34,7 +47,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, work, writes_acl)
+        self.submit(Durability::Disk, None, work, writes_acl)
     }
 
     /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
@@ -43,7 +56,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Soon, work, |_| false)
+        self.submit(Durability::Soon, None, work, |_| false)
     }
 
     /// Runs `work` on the reader thread, which serves tenants round-robin. It sees every transaction that has completed.
@@ -78,6 +91,7 @@ impl Store {
     fn submit<T, W>(
         &self,
         durability: Durability,
+        channel: Option<String>,
         work: W,
         writes_acl: fn(&T) -> bool,
     ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
@@ -86,7 +100,7 @@ impl Store {
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        self.write(Box::new(Transact { work, durability, writes_acl, output: None, sender }));
+        self.write(Box::new(Transact { work, durability, channel, writes_acl, output: None, sender }));
         received(receiver)
     }
 }
@@ -100,6 +114,7 @@ async fn received<T>(receiver: oneshot::Receiver<Result<T, Refusal>>) -> Result<
 struct Transact<T, W> {
     work: W,
     durability: Durability,
+    channel: Option<String>,
     writes_acl: fn(&T) -> bool,
     output: Option<T>,
     sender: oneshot::Sender<Result<T, Refusal>>,
@@ -108,6 +123,10 @@ struct Transact<T, W> {
 impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> Job for Transact<T, W> {
     fn bytes(&self) -> usize {
         0
+    }
+
+    fn adds(&self) -> Vec<Adds> {
+        self.channel.iter().map(|channel| Adds { channel: channel.clone(), keys: Vec::new() }).collect()
     }
 
     fn durability(&self) -> Durability {

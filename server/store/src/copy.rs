@@ -3,6 +3,7 @@
 //! Until the copy is complete, the target is marked, so that no server starts on it and an interrupted copy can be repeated.
 
 use crate::migrations::TABLES;
+use crate::repository::channels;
 use crate::repository::history::{self, Query};
 use crate::{
     Adds, Channel, Database, Durability, Error, Kind, Reader, Record, Sql, Sqlite, ToParam, Transaction,
@@ -119,7 +120,8 @@ fn copy_channel(
         for (_, record) in page.iter() {
             transaction.save(name, &Record { server: record.server.or(Some(source_server)), ..record })?;
         }
-        transaction.set_channel(channel)?;
+        transaction.count(name, channel.last_seq, channel.published, channel.created_ms)?;
+        channels::copy(reader, &mut *transaction, name)?;
         if next.is_none() && channel.keep.is_some() {
             let last_stored = page.iter().map(|(_, record)| record.seq).max().unwrap_or(0);
             transaction.continue_after(name, channel.last_seq.max(last_stored))?;

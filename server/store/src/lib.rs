@@ -97,26 +97,19 @@ pub struct Channel<'a> {
     pub published: u64,
     /// Whether somebody created or described it, so that it stays.
     pub stays: bool,
-    /// What it is about, if that was ever set.
-    pub topic: Option<Topic<'a>>,
     /// The rule of a kept channel.
     pub keep: Option<Keep>,
-    /// When it was last deleted, in milliseconds since 1970. A channel that does not stay and has nothing published
-    /// exists only to remember that.
-    pub deleted_ms: Option<i64>,
-    /// Whether any server has stored messages in it. Ignored when it is written.
+    /// Whether any server has stored messages in it.
     pub has_messages: bool,
 }
 
-/// What a channel is about.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Topic<'a> {
-    /// The text; empty if it was removed.
-    pub text: &'a str,
-    /// Who set it.
-    pub by: &'a str,
-    /// When, in milliseconds since 1970.
-    pub at_ms: i64,
+/// What a transaction has to know of a channel before it adds messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ChannelState {
+    /// Whether it has a stored retention.
+    pub is_durable: bool,
+    /// The metadata version of its last deletion, or 0.
+    pub deleted_version: i64,
 }
 
 /// How long a channel keeps its messages. [`Database::clean`] deletes what is beyond.

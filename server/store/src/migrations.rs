@@ -13,6 +13,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/006_groups.sql"),
     include_str!("../migrations/007_mqtt.sql"),
     include_str!("../migrations/008_positions.sql"),
+    include_str!("../migrations/009_channels.sql"),
     // Append here.
 ];
 

@@ -2,7 +2,7 @@
 //! several.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Channel, Error, Page, Record, Sql, Taken};
+use crate::{Channel, ChannelState, Error, Page, Record, Sql, Taken};
 use std::path::Path;
 use std::time::Duration;
 
@@ -99,11 +99,14 @@ pub trait Transaction: Sql {
     /// Records the last number of a recent channel, and how many messages were ever published to it: most may never be
     /// saved.
     fn count(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error>;
-    /// Creates or changes a channel. Its counts only grow.
-    fn set_channel(&mut self, channel: &Channel<'_>) -> Result<(), Error>;
-    /// Deletes a channel with its messages, and remembers when, and its last number.
-    fn delete_channel(&mut self, name: &str, at_ms: i64) -> Result<(), Error>;
-    /// Removes every trace of a channel, also that it was deleted.
+    /// Returns the state of a channel, which no other transaction can change before this one ends.
+    fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error>;
+    /// Writes and discards the cached copy of a channel's row. Call it before changing the row with SQL.
+    fn flush_channel(&mut self, name: &str) -> Result<(), Error>;
+    /// Replaces a channel's row with an empty one that continues its numbers. [`Database::clean`] deletes the old messages.
+    /// This is a part of [`crate::repository::channels::delete`].
+    fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
+    /// Removes an evicted channel, unless it is permanent or durable, was deleted, or is used by other servers.
     fn forget_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Messages of a channel that were taken under these keys before: those with the stem and one of the numbers.
     fn taken(

@@ -2,9 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_store::{
-    check, Channel, Database, Durability, Keep, Payload, Range, Reader, Record, Sqlite, Topic, Transaction,
-};
+use hubbub_store::repository::channels::{self, Metadata, Topic};
+use hubbub_store::{check, Database, Durability, Keep, Payload, Range, Reader, Record, Sqlite, Transaction};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -39,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(channel, count, skipped)| Step::Save { channel, count, skipped }),
         2 => (channel(), 0..30u64, 0..2_000u64)
             .prop_map(|(channel, messages, bytes)| Step::Trim { channel, messages, bytes }),
-        2 => (channel(), ".{0,9}", proptest::option::of(keep))
+        2 => (channel(), ".{1,9}", proptest::option::of(keep))
             .prop_map(|(channel, topic, keep)| Step::Set { channel, topic, keep }),
         1 => channel().prop_map(|channel| Step::Delete { channel }),
         1 => channel().prop_map(|channel| Step::Forget { channel }),
@@ -90,7 +89,7 @@ struct Known {
     stays: bool,
     topic: Option<String>,
     keep: Option<Keep>,
-    deleted_ms: Option<i64>,
+    was_deleted: bool,
 }
 
 impl Known {
@@ -104,8 +103,6 @@ struct Model {
     channels: BTreeMap<usize, Known>,
     /// The last sequence number of each channel that was appended to.
     durable_seqs: BTreeMap<usize, u64>,
-    /// The time of the last topic or deletion, in milliseconds.
-    clock_ms: i64,
     last_place: u64,
 }
 
@@ -117,8 +114,6 @@ impl Model {
             *place += 3_001;
             *place
         };
-        self.clock_ms += 1;
-        let at_ms = NOW_MS + self.clock_ms;
         match *step {
             Step::Append { channel, count, floor } => {
                 let known = self.channels.entry(channel).or_default();
@@ -168,29 +163,20 @@ impl Model {
             }
             Step::Set { channel, ref topic, keep } => {
                 let known = self.channels.entry(channel).or_default();
-                let topic = Some(Topic { text: topic, by: "bob", at_ms });
-                // A server knows the stored retention before it removes it.
-                if known.keep.is_some() {
-                    let stored =
-                        Channel { name: CHANNELS[channel], topic, keep: known.keep, ..Channel::default() };
-                    transaction.set_channel(&stored).unwrap();
-                }
-                (known.stays, known.topic, known.keep) =
-                    (true, topic.map(|topic| topic.text.to_owned()), keep);
-                known.deleted_ms = None;
-                let channel =
-                    Channel { name: CHANNELS[channel], stays: true, topic, keep, ..Channel::default() };
-                transaction.set_channel(&channel).unwrap();
+                (known.stays, known.topic, known.keep) = (true, Some(topic.clone()), keep);
+                let topic = Some(Topic { text: topic.clone(), by: "bob".to_owned(), at_ms: NOW_MS });
+                let metadata = Metadata { is_permanent: true, topic, retention: keep, ..Metadata::default() };
+                channels::put(transaction, CHANNELS[channel], &metadata).unwrap();
             }
             Step::Delete { channel } => {
-                transaction.delete_channel(CHANNELS[channel], at_ms).unwrap();
+                channels::delete(transaction, CHANNELS[channel]).unwrap();
                 let last_seq = self.channels.get(&channel).map_or(0, |known| known.last_seq);
-                let deleted = Known { last_seq, deleted_ms: Some(at_ms), ..Known::default() };
+                let deleted = Known { last_seq, was_deleted: true, ..Known::default() };
                 self.channels.insert(channel, deleted);
             }
             Step::Forget { channel } => {
                 transaction.forget_channel(CHANNELS[channel]).unwrap();
-                if self.channels.get(&channel).is_some_and(|known| !known.stays && known.keep.is_none()) {
+                if self.channels.get(&channel).is_some_and(|known| !known.stays && !known.was_deleted) {
                     self.channels.remove(&channel);
                     self.durable_seqs.remove(&channel);
                 }
@@ -211,19 +197,17 @@ impl Model {
         }
     }
 
-    fn compare(&self, database: &Sqlite, reader: &dyn Reader) {
+    fn compare(&self, database: &Sqlite, reader: &mut dyn Reader) {
         let mut channels = BTreeMap::new();
         reader
             .channels(&mut |channel| {
                 let index = CHANNELS.iter().position(|name| *name == channel.name).unwrap();
                 let known = Known {
-                    messages: Vec::new(),
                     last_seq: channel.last_seq,
                     published: channel.published,
                     stays: channel.stays,
-                    topic: channel.topic.map(|topic| topic.text.to_owned()),
                     keep: channel.keep,
-                    deleted_ms: channel.deleted_ms,
+                    ..Known::default()
                 };
                 channels.insert(index, known);
             })
@@ -231,6 +215,9 @@ impl Model {
         for (index, known) in &mut channels {
             let page = reader.newest(CHANNELS[*index], Range::ALL, usize::MAX, usize::MAX).unwrap();
             known.messages = messages(&page);
+            let stored = channels::get(reader, CHANNELS[*index]).unwrap();
+            known.topic = stored.metadata.topic.map(|topic| topic.text);
+            known.was_deleted = stored.deleted_version > 0;
         }
         assert_eq!(channels, self.channels);
         assert_eq!(database.last_place(), self.last_place);
@@ -307,12 +294,12 @@ fn run(steps: Vec<Step>) {
                 }
             }
         }
-        model.compare(&database, &*reader);
+        model.compare(&database, &mut *reader);
     }
     let now_ms = (place >> 13) as i64;
     while database.clean(now_ms, 100).unwrap() {}
     model.clean(now_ms);
-    model.compare(&database, &*reader);
+    model.compare(&database, &mut *reader);
     let report = check(folder.path()).unwrap();
     assert_eq!((report.damage, report.oddities), (vec![], vec![]));
     let messages: usize = model.channels.values().map(|known| known.messages.len()).sum();

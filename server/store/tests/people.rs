@@ -113,7 +113,7 @@ fn a_backup_is_whole_and_replaces_nothing() {
     let error = database.reader().unwrap().backup(&copy).unwrap_err();
     assert!(error.message.contains("exists"), "{error}");
     let mut transaction = database.begin(Durability::Disk, &[]).unwrap();
-    transaction.delete_channel("ops", NOW_MS).unwrap();
+    hubbub_store::repository::channels::delete(&mut *transaction, "ops").unwrap();
     transaction.commit().unwrap();
 
     let page = SqliteReader::open(copies.path()).unwrap().newest("ops", Range::ALL, 10, 1000).unwrap();

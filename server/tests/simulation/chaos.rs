@@ -138,12 +138,6 @@ impl World {
                 let ms = w.chance.u64(200..3_000);
                 format!(r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{q}}}"#)
             }),
-            90..93 => self.command(plain, |w| {
-                let channel = w.pick(&CHANNELS).unwrap_or("ops");
-                let topic = w.chance.u32(..);
-                let topic = if topic % 4 == 0 { String::new() } else { format!("about {topic}") };
-                format!(r#""op":"create","channel":"{channel}","topic":"{topic}""#)
-            }),
             _ => self.command(plain, |w| {
                 let channel = w.pick(&CHANNELS).unwrap_or("ops");
                 match w.chance.u32(0..6) {

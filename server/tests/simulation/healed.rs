@@ -3,7 +3,7 @@
 use crate::chaos::{CHANNELS, GROUPS};
 use crate::people::Kind;
 use crate::world::{trace, World, SEC};
-use hubbub_hub::{is_servers_own, Channel, Share, Topic};
+use hubbub_hub::{is_servers_own, Channel, Share};
 use hubbub_server::cluster::peers;
 use hubbub_server::cluster::tables::{ClientRow, Table};
 use hubbub_server::operations::Server;
@@ -121,7 +121,6 @@ impl World {
         self.run(SEC);
         self.agree().unwrap_or_else(|why| panic!("they agreed, and now: {why}"));
         self.check_watchers();
-        self.check_topics();
         let probers: Vec<usize> =
             self.living().into_iter().map(|place| self.connect(place, Kind::Prober)).collect();
         for prober in &probers {
@@ -161,19 +160,6 @@ impl World {
                 assert!(ghosts.is_empty(), "{name} was not told that clients {ghosts:?} are gone");
                 assert!(unseen.is_empty(), "{name} was not told that clients {unseen:?} are there");
             }
-        }
-    }
-
-    /// All servers must have the same topics.
-    fn check_topics(&self) {
-        let topics = |place: usize| -> BTreeMap<String, Option<String>> {
-            let channels = self.server(place).map(|server| channels(&server)).unwrap_or_default();
-            let text = |topic: Option<Topic>| topic.map(|topic| topic.text);
-            channels.iter().filter_map(|c| Some((c.name.to_string(), text(c.kept()?)))).collect()
-        };
-        for pair in self.living().windows(2) {
-            let [a, b] = [pair[0], pair[1]].map(|place| &self.places[place].name);
-            assert_eq!(topics(pair[0]), topics(pair[1]), "topics of {a} and {b}");
         }
     }
 

@@ -323,7 +323,10 @@ fn each_run_has_its_report_and_begins_at_100() {
     runs.iter().for_each(|run| assert!(files(&hub, run).0.starts_with("Fleet run ")));
     let kept = hub.client(Encoding::Json).ask("history fleet.reports").json().clone();
     assert_eq!(kept["messages"].as_array().map(Vec::len), Some(3));
-    assert!(hub.client(Encoding::Text).ask("topic fleet.reports").ok().contains("reports of test fleets"));
+    let mut client = hub.client(Encoding::Text);
+    wait::until("the topic", || {
+        client.ask("topic fleet.reports").ok().contains("reports of test fleets").then_some(())
+    });
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn a_wrong_address_is_told_without_its_password() {
 }
 
 #[test]
-fn only_a_server_that_knows_that_a_channel_is_kept_can_end_that() {
+fn only_keep_none_removes_a_retention() {
     let Some(server) = postgres::shared() else { return };
     let url = server.database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh(&url, name));

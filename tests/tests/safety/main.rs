@@ -9,6 +9,7 @@ mod database;
 mod extremes;
 mod fixture;
 mod lists;
+mod metadata;
 mod principals;
 mod quotas;
 mod replay;

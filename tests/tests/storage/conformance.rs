@@ -1,5 +1,6 @@
 //! The contract of the store, checked against both databases without a server.
 
+use hubbub_store::repository::channels;
 use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
 use hubbub_store::{Database, Durability, Error, Transaction, Value};
 use hubbub_tests::{on_every_store, Disk};
@@ -110,7 +111,7 @@ fn jobs_are_deleted_with_their_owner_channel_or_queue(disk: &Disk) {
     commit(database, |sql| {
         assert_eq!(queue::usage(sql, id, "ann")?, Usage { jobs: 1, bytes: jobs[0].bytes() });
         queue::delete_by_owner(sql, "ann")?;
-        sql.delete_channel("ops", 1)?;
+        channels::delete(sql, "ops")?;
         assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("c", 0)]);
 
         assert!(queue::delete(sql, id)?);

@@ -321,6 +321,8 @@ fn a_frozen_writer_is_named_and_live_traffic_continues() {
 fn a_server_in_memory_supports_everything_but_a_cluster_has_no_shared_state() {
     let commands = [
         "create orders keep=1d",
+        "topic orders paid",
+        "delete orders",
         "schedule chat 1h later",
         "subscribe jobs group=workers ack=on",
         "account add ann role=admin",

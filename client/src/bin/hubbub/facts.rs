@@ -120,7 +120,7 @@ pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> 
 Example:
   hubbub delete ops
 
-This is for admins, and for whoever created the channel on the same connection.")]
+This is for admins, and for the account that created the channel.")]
 pub struct DeleteArgs {
     /// The channel
     channel: String,

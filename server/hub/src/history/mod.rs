@@ -25,7 +25,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{is_dead, is_inbox, Pattern};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -87,8 +87,6 @@ pub struct History {
     server: AtomicU32,
     /// Which channels are durable by their names.
     rules: OnceLock<Vec<(Pattern, Retention)>>,
-    /// Retention from the database, for channels that neither a rule nor their topic would give it. Overrides the rules.
-    stored_retention: Mutex<HashMap<Box<str>, Retention>>,
     /// Whether somebody saves what has changed.
     is_saved: AtomicBool,
     /// Whether whoever does that waits for the next change, and how to call it.
@@ -96,8 +94,6 @@ pub struct History {
     call: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Channels that changed, besides those that the log lists.
     changed: Mutex<VecDeque<Arc<Channel>>>,
-    /// Channels that were deleted, with when that was, in milliseconds since 1970.
-    deleted: Mutex<Vec<(Arc<str>, i64)>>,
 }
 
 impl History {
@@ -114,12 +110,10 @@ impl History {
             last_place: AtomicU64::new(0),
             server: AtomicU32::new(fastrand::u32(1..=u32::from(u16::MAX))),
             rules: OnceLock::new(),
-            stored_retention: Mutex::default(),
             is_saved: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
             call: OnceLock::new(),
             changed: Mutex::default(),
-            deleted: Mutex::default(),
         }
     }
 
@@ -135,20 +129,8 @@ impl History {
         self.is_saved.store(true, Ordering::Relaxed);
     }
 
-    /// Keeps a channel durable with the retention found in the database. Call it before the channel is opened.
-    pub fn set_stored_retention(&self, channel: &str, retention: Retention) {
-        self.stored_retention.lock().insert(channel.into(), retention);
-    }
-
-    pub(crate) fn remove_stored_retention(&self, channel: &str) {
-        self.stored_retention.lock().remove(channel);
-    }
-
-    /// Returns a channel's retention unless its topic sets one: the stored one, or that of the first matching rule.
+    /// Returns the retention of a channel that has no stored one: that of the first matching rule, or the default.
     pub fn rule(&self, channel: &str) -> Option<Retention> {
-        if let Some(retention) = self.stored_retention.lock().get(channel) {
-            return Some(*retention);
-        }
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         let rule =
             rules.iter().find(|(pattern, _)| pattern.matches(channel)).map(|(_, retention)| *retention);
@@ -281,26 +263,6 @@ impl History {
         }
     }
 
-    /// A channel was deleted. Everything that is published from now on is written after that.
-    pub fn note_deleted(&self, name: &Arc<str>, at_ms: i64) {
-        if self.is_saved.load(Ordering::Relaxed) {
-            self.deleted.lock().push((name.clone(), at_ms));
-            self.call_saver();
-        }
-    }
-
-    /// Takes the channels that were deleted. They are the first to be written.
-    pub fn take_deleted(&self) -> Vec<(Arc<str>, i64)> {
-        std::mem::take(&mut *self.deleted.lock())
-    }
-
-    /// Puts deleted channels back, because they could not be written.
-    pub fn not_deleted(&self, mut names: Vec<(Arc<str>, i64)>) {
-        let mut deleted = self.deleted.lock();
-        names.append(&mut deleted);
-        *deleted = names;
-    }
-
     /// Whether there is a database, which may know channels that are not in memory.
     pub fn is_saved(&self) -> bool {
         self.is_saved.load(Ordering::Relaxed)
@@ -308,7 +270,7 @@ impl History {
 
     /// How many channels wait to be saved, at most.
     pub fn changed(&self) -> usize {
-        self.changed.lock().len() + self.log.lock().listed() + self.deleted.lock().len()
+        self.changed.lock().len() + self.log.lock().listed()
     }
 
     /// The next channel to save. Its new messages are in [`Channel::unsaved`].

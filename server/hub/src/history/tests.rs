@@ -57,7 +57,7 @@ fn busy_channels_do_not_push_out_quiet_ones() {
     const TOTAL: usize = 1 << 20;
     let all = channels(100, 256 << 10, TOTAL);
     publish(&all, "quiet", &["one".into(), "two".into()]);
-    all.keep("created", None, None, Now::read()).expect("there is room");
+    all.set_metadata("created", crate::Metadata { is_permanent: true, ..Default::default() }, 0, Now::read());
     publish(&all, "created", &(0..50).map(|n| n.to_string()).collect::<Vec<_>>());
     for n in 0..100_000 {
         publish(&all, &format!("busy.{}", n % 500), &[format!("{n:0100}")]);

@@ -73,6 +73,16 @@ impl Quotas {
         Quota { tenant, rate, quotas: self.clone() }
     }
 
+    /// Leases a shared item that was granted earlier, possibly by another server, even if that exceeds the quota.
+    pub fn record_shared(self: &Arc<Self>, tenant: Tenant, resource: Resource, item: impl Hash) -> Lease {
+        if !tenant.is_limited() {
+            return Lease::default();
+        }
+        let item = Some(self.hasher.hash_one(item));
+        Charge { quotas: self.clone(), tenant: tenant.id, resource, amount: 1, item }
+            .enter(&mut self.ledger.lock())
+    }
+
     fn check(&self, tenant: Tenant, resource: Resource, wanted: usize, used: usize) -> Result<(), Refusal> {
         let Limits { max_clients, max_channels, max_memory, .. } = self.limits;
         let connections = self.allowance.connections as usize;
@@ -149,13 +159,7 @@ impl Quota {
             let used = if has_item(total) { 0 } else { ledger.get((total, resource, None)) };
             quotas.check(tenant, resource, ledger.get((own, resource, None)) + amount, used)?;
         }
-        for holder in [own, total] {
-            if item.is_none() || ledger.add((holder, resource, item), 1) == 1 {
-                ledger.add((holder, resource, None), amount);
-            }
-        }
-        let charge = Charge { quotas: quotas.clone(), tenant: tenant.id, resource, amount, item };
-        Ok(Lease { _charge: Some(Arc::new(charge)) })
+        Ok(Charge { quotas: quotas.clone(), tenant: tenant.id, resource, amount, item }.enter(&mut ledger))
     }
 }
 
@@ -197,6 +201,17 @@ struct Charge {
     resource: Resource,
     amount: usize,
     item: Option<u64>,
+}
+
+impl Charge {
+    fn enter(self, ledger: &mut Ledger) -> Lease {
+        for holder in [Some(self.tenant), None] {
+            if self.item.is_none() || ledger.add((holder, self.resource, self.item), 1) == 1 {
+                ledger.add((holder, self.resource, None), self.amount);
+            }
+        }
+        Lease { _charge: Some(Arc::new(self)) }
+    }
 }
 
 impl Drop for Charge {

@@ -64,25 +64,6 @@ columns! {
 }
 
 columns! {
-    /// What is said of channels. Servers hear of changes and deletions at different times: the latest counts. Without `kept`,
-    /// the rule stays as it is.
-    Descriptions {
-        id: i64, created_ms: i64, stays: bool, topic: Option<String>, topic_by: Option<String>, topic_at_ms: Option<i64>,
-        kept: Option<bool>, keep_ms: Option<i64>, keep_bytes: Option<i64>, deleted_ms: Option<i64>
-    }
-    "UPDATE hubbub.channel AS old SET created_ms = least(old.created_ms, new.created_ms), stays = new.stays, topic = new.topic,
-        topic_by = new.topic_by, topic_at_ms = new.topic_at_ms, kept = coalesce(new.kept, old.kept),
-        keep_ms = CASE WHEN new.kept IS NULL THEN old.keep_ms ELSE new.keep_ms END,
-        keep_bytes = CASE WHEN new.kept IS NULL THEN old.keep_bytes ELSE new.keep_bytes END, deleted_ms = new.deleted_ms
-    FROM (SELECT DISTINCT ON (id) * FROM unnest($1::bigint[], $2::bigint[], $3::boolean[], $4::text[], $5::text[], $6::bigint[],
-            $7::boolean[], $8::bigint[], $9::bigint[], $10::bigint[]) WITH ORDINALITY
-        AS new (id, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, deleted_ms, n)
-        ORDER BY id, n DESC) AS new
-    WHERE old.id = new.id AND coalesce(old.topic_at_ms, 0) <= coalesce(new.topic_at_ms, 0)
-        AND coalesce(new.topic_at_ms >= cleared_ms, true)"
-}
-
-columns! {
     /// Keys that may have been taken. The rows of a stem do not overlap, so only one can begin before the first number.
     Wanted { channel: String, stem: String, first: i64, last: i64 }
     "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server

@@ -22,7 +22,7 @@ pub use address::Address;
 use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction, Watch};
 use connection::Connection;
 use reader::PostgresReader;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
 
@@ -43,8 +43,6 @@ struct Session {
     connection: Connection,
     /// The numbers of origins.
     origins: HashMap<Box<str>, i32>,
-    /// The channels that this server has called kept.
-    kept: HashSet<i64>,
 }
 
 impl Postgres {
@@ -77,7 +75,7 @@ impl Postgres {
                 format!("a server called {name} uses this database: stop it, or choose another --name");
             return Err(Error::new(Kind::InUse, message));
         };
-        let session = Some(Session { connection, origins: HashMap::new(), kept: HashSet::new() });
+        let session = Some(Session { connection, origins: HashMap::new() });
         Ok(Postgres { address, session, server, pid, last_place, origin })
     }
 
@@ -95,7 +93,7 @@ impl Postgres {
         self.session.take_if(|session| !session.connection.is_open());
         let session = match self.session.take() {
             Some(session) => session,
-            None => Session { connection: self.reconnect()?, origins: HashMap::new(), kept: HashSet::new() },
+            None => Session { connection: self.reconnect()?, origins: HashMap::new() },
         };
         Ok(self.session.insert(session))
     }

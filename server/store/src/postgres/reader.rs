@@ -3,7 +3,7 @@
 use super::address::Address;
 use super::connection::Connection;
 use crate::page::Found;
-use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam, Topic};
+use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -191,26 +191,19 @@ impl Reader for PostgresReader {
     }
 
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
-        let select = "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, topic, topic_by,
-            topic_at_ms, kept, keep_ms, keep_bytes, deleted_ms, messages > 0
+        let select = "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, kept, keep_ms,
+            keep_bytes, messages > 0
             FROM hubbub.channel LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1 WHERE name IS NOT NULL";
         for row in self.rows(select, &[&self.server])? {
             let number = |column| row.get::<_, Option<i64>>(column).map(|number| number as u64);
-            let topic = row.get::<_, Option<&str>>(5).map(|text| Topic {
-                text,
-                by: row.get::<_, Option<&str>>(6).unwrap_or_default(),
-                at_ms: row.get::<_, Option<i64>>(7).unwrap_or_default(),
-            });
             each(Channel {
                 name: row.get(0),
                 created_ms: row.get(1),
                 last_seq: number(2).unwrap_or_default(),
                 published: number(3).unwrap_or_default(),
                 stays: row.get(4),
-                topic,
-                keep: row.get::<_, bool>(8).then(|| Keep { ms: number(9), bytes: number(10) }),
-                deleted_ms: row.get(11),
-                has_messages: row.get(12),
+                keep: row.get::<_, bool>(5).then(|| Keep { ms: number(6), bytes: number(7) }),
+                has_messages: row.get(8),
             });
         }
         Ok(())

@@ -2,15 +2,15 @@
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
 use super::clean::TRIM;
-use super::columns::{Counts, Descriptions, Keys, Messages, Wanted};
+use super::columns::{Counts, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
 use crate::repository::queue::{NewJob, QueueId};
 use crate::{
-    Adds, Channel, Durability, Error, Kind, Param, Payload, Record, Sql, Taken, ToParam, Transaction,
+    Adds, ChannelState, Durability, Error, Kind, Param, Payload, Record, Sql, Taken, ToParam, Transaction,
 };
 use hubbub_shared::message_id::MessageId;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::Row;
@@ -21,7 +21,6 @@ pub struct PostgresTransaction<'a> {
     server: i32,
     /// The numbers of origins in the database.
     origins: &'a mut HashMap<Box<str>, i32>,
-    kept: &'a mut HashSet<i64>,
     channels: HashMap<Box<str>, Known>,
     taken: HashMap<(Box<str>, Box<str>), Vec<Taken>>,
     new: Collected,
@@ -43,6 +42,7 @@ struct Known {
     messages: i64,
     bytes: i64,
     is_kept: bool,
+    deleted_version: i64,
 }
 
 /// Rows that are not sent yet.
@@ -51,13 +51,12 @@ struct Collected {
     messages: Messages,
     keys: Keys,
     counts: Counts,
-    descriptions: Descriptions,
 }
 
 /// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
 const LOCK: &str =
-    "SELECT name, id, last_seq, last_place, messages, bytes, kept FROM hubbub.channel WHERE name = ANY($1)
-    ORDER BY id FOR UPDATE";
+    "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
+    WHERE name = ANY($1) ORDER BY id FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position WHERE $1 FOR UPDATE";
 const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
@@ -68,7 +67,7 @@ const ON_DISK: &str = "SELECT set_config('synchronous_commit', 'on', true)
 
 impl<'a> PostgresTransaction<'a> {
     pub fn begin(
-        Session { connection, origins, kept }: &'a mut Session,
+        Session { connection, origins }: &'a mut Session,
         server: i32,
         durability: Durability,
         adds: &[Adds],
@@ -77,7 +76,6 @@ impl<'a> PostgresTransaction<'a> {
             connection,
             server,
             origins,
-            kept,
             channels: HashMap::new(),
             taken: HashMap::new(),
             new: Collected::default(),
@@ -158,6 +156,7 @@ impl<'a> PostgresTransaction<'a> {
                 messages: row.get(4),
                 bytes: row.get(5),
                 is_kept: row.get(6),
+                deleted_version: row.get(7),
             };
             self.channels.insert(row.get::<_, &str>(0).into(), known);
         }
@@ -198,8 +197,8 @@ impl<'a> PostgresTransaction<'a> {
     }
 
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
-        let Collected { messages, keys, counts, descriptions } = &mut self.new;
-        let new = [messages.take(), keys.take(), counts.take(), descriptions.take()];
+        let Collected { messages, keys, counts } = &mut self.new;
+        let new = [messages.take(), keys.take(), counts.take()];
         new.into_iter().flatten().chain(self.later.drain(..)).collect()
     }
 
@@ -363,48 +362,24 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn set_channel(&mut self, channel: &Channel<'_>) -> Result<(), Error> {
-        let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms, .. } = *channel;
-        self.count(name, last_seq, published, created_ms)?;
-        let id = self.channel(name)?.id;
-        let limit = |limit: Option<u64>| limit.map(|limit| limit.min(i64::MAX as u64 >> 14) as i64);
-        self.kept.extend(keep.map(|_| id));
-        self.new.descriptions.push(
-            id,
-            created_ms,
-            stays,
-            // PostgreSQL would refuse it, and all that is saved with it.
-            topic.map(|topic| topic.text.replace('\0', "\u{fffd}")),
-            topic.map(|topic| topic.by.to_owned()),
-            topic.map(|topic| topic.at_ms),
-            // Only a server that knew of the rule ends it.
-            self.kept.contains(&id).then_some(keep.is_some()),
-            limit(keep.and_then(|keep| keep.ms)),
-            limit(keep.and_then(|keep| keep.bytes)),
-            deleted_ms,
-        );
+    fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
+        let known = self.channel(name)?;
+        Ok(ChannelState { is_durable: known.is_kept, deleted_version: known.deleted_version })
+    }
+
+    fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
+        self.flushed()?;
+        self.channels.remove(name);
         Ok(())
     }
 
-    /// All servers hear of the deletion and do this. The first one takes the name from the channel, and `clean` deletes the
-    /// messages.
-    fn delete_channel(&mut self, name: &str, at_ms: i64) -> Result<(), Error> {
+    fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         let id = self.channel(name)?.id;
-        let update = "UPDATE hubbub.channel SET name = NULL, kept = false WHERE id = $1 AND cleared_ms < $2
-            RETURNING last_seq, last_place";
-        let gone = self.now(update, vec![Box::new(id), Box::new(at_ms)])?;
-        if let Some(row) = gone.first() {
-            let insert =
-                "INSERT INTO hubbub.channel (name, created_ms, deleted_ms, cleared_ms, last_seq, last_place)
-                VALUES ($1, $2, $2, $2, $3, $4)";
-            let (last_seq, last_place): (i64, i64) = (row.get(0), row.get(1));
-            let values: Values =
-                vec![Box::new(name.to_owned()), Box::new(at_ms), Box::new(last_seq), Box::new(last_place)];
-            self.now(insert, values)?;
-            crate::repository::delete_channel_dependents(self, name)?;
-        }
-        self.channels.remove(name);
-        Ok(())
+        self.flush_channel(name)?;
+        self.execute("UPDATE channel SET name = NULL, kept = false WHERE id = $1", &[&id])?;
+        let insert = "INSERT INTO channel (name, created_ms, last_seq, last_place)
+            SELECT $1, now_ms(), last_seq, last_place FROM channel WHERE id = $2";
+        self.execute(insert, &[&name, &id]).map(drop)
     }
 
     /// Unless others use it.

@@ -1,6 +1,7 @@
 //! Typed access to the tables that are the same in both databases. Each module is a set of functions over [`Sql`].
 
 pub mod attachment;
+pub mod channels;
 mod feed;
 pub mod groups;
 pub mod history;
@@ -15,22 +16,6 @@ pub mod sessions;
 pub use feed::Changes;
 
 use crate::{Error, Sql};
-
-/// Deletes the rows that belong to a channel. Runs in the transaction that deletes the channel.
-pub fn delete_channel_dependents(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    retained::delete(sql, channel)?;
-    session_queue::discount_channel(sql, channel)?;
-    queue::delete_by_channel(sql, channel)?;
-    attachment::delete_by_channel(sql, channel)?;
-    Ok(())
-}
-
-/// Returns whether a channel has jobs, such as schedules and queued messages, or a retained message.
-pub fn has_pending_work(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1)
-        OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
-    sql.query_one(select, &[&channel])?.get(0)
-}
 
 /// Excludes other servers that call this until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {

@@ -17,6 +17,8 @@ pub struct Counts {
     pub durable_seq: u64,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
+    /// The metadata version of its last deletion, or 0.
+    pub deleted_version: i64,
     pub published: u64,
     /// Messages in the database, and their bytes.
     pub messages: u64,
@@ -152,8 +154,8 @@ impl Channels {
 }
 
 fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
-    let select =
-        "SELECT id, last_seq, published, messages, bytes, last_place, active, durable_seq, kept FROM channel WHERE name = ?1";
+    let select = "SELECT id, last_seq, published, messages, bytes, last_place, active, durable_seq, kept, deleted_version
+        FROM channel WHERE name = ?1";
     let read = |row: &rusqlite::Row<'_>| {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
         let mut counts = Counts {
@@ -166,6 +168,7 @@ fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
             active: number(6)?,
             durable_seq: number(7)?,
             is_durable: row.get(8)?,
+            deleted_version: row.get(9)?,
             ..Counts::default()
         };
         counts.written = counts.numbers();

@@ -90,7 +90,15 @@ fn translate(sql: &str) -> String {
 
 /// Translates a shared migration. `AUTOINCREMENT` keeps ids from being reused, as a sequence does.
 pub(super) fn translate_migration(sql: &str) -> String {
-    translate(sql)
+    // The history tables are `STRICT`, and know no `BIGINT`.
+    let translate_column = |line: &str| {
+        if line.starts_with("ALTER TABLE") {
+            line.replace("BIGINT", "INTEGER")
+        } else {
+            line.to_owned()
+        }
+    };
+    translate(&sql.split_inclusive('\n').map(translate_column).collect::<String>())
         .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
         .replace("BYTEA", "BLOB")
 }

@@ -5,7 +5,7 @@ use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use super::schema::ACTIVE_SHIFT;
 use crate::page::Found;
-use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam, Topic};
+use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -191,32 +191,23 @@ impl Reader for SqliteReader {
     }
 
     fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error> {
-        let select = "SELECT name, created_ms, last_seq, published, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, deleted_ms, messages > 0 FROM channel WHERE name IS NOT NULL";
+        let select =
+            "SELECT name, created_ms, last_seq, published, stays, kept, keep_ms, keep_bytes, messages > 0
+            FROM channel WHERE name IS NOT NULL";
         let other_slot = "SELECT 1 FROM server WHERE number = ?1 AND slot > 0";
         let has_counts = !self.read(|connection| connection.prepare(other_slot)?.exists([self.server]))?;
         self.rows(select, |row| {
             let number =
                 |column| row.get::<_, Option<i64>>(column).map(|number| number.map(|number| number as u64));
-            let topic = match text(row, 5)? {
-                Some(topic) => Some(Topic {
-                    text: topic,
-                    by: text(row, 6)?.unwrap_or_default(),
-                    at_ms: row.get::<_, Option<i64>>(7)?.unwrap_or_default(),
-                }),
-                None => None,
-            };
-            let keep = Keep { ms: number(9)?, bytes: number(10)? };
+            let keep = Keep { ms: number(6)?, bytes: number(7)? };
             each(Channel {
                 name: text(row, 0)?.unwrap_or_default(),
                 created_ms: row.get(1)?,
                 last_seq: number(2)?.unwrap_or_default(),
                 published: number(3)?.filter(|_| has_counts).unwrap_or_default(),
                 stays: row.get(4)?,
-                topic,
-                keep: row.get::<_, bool>(8)?.then_some(keep),
-                deleted_ms: row.get(11)?,
-                has_messages: row.get(12)?,
+                keep: row.get::<_, bool>(5)?.then_some(keep),
+                has_messages: row.get(8)?,
             });
             Ok(())
         })

@@ -6,10 +6,9 @@ use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::repository::history;
-use crate::{Channel, Error, Keep, Kind, Param, Payload, Record, Row, Sql, Taken, ToParam, Transaction};
+use crate::{ChannelState, Error, Kind, Param, Payload, Record, Row, Sql, Taken, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
-use std::collections::HashSet;
 use std::ops::Range;
 
 /// Messages that are deleted at a time when a channel has too many. The rest goes when it is trimmed again.
@@ -27,8 +26,6 @@ pub(crate) struct Memory {
     stores_counts: bool,
     /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
     data_version: i64,
-    /// The channels that this process has stored as durable.
-    durable: HashSet<i64>,
     /// The origin that was used last.
     origin: Option<(Box<str>, i64)>,
     pub last_place: u64,
@@ -47,7 +44,6 @@ impl Memory {
             server,
             stores_counts,
             data_version: 0,
-            durable: HashSet::new(),
             origin: None,
             last_place,
             cleaned: 0,
@@ -182,7 +178,6 @@ impl<'a> SqliteTransaction<'a> {
         let Some(counts) = self.memory.channels.find(self.connection, name)? else { return Ok((0, 0)) };
         let Counts { id, last_seq, durable_seq, messages, last_place, .. } = *counts;
         self.memory.channels.remove(name);
-        self.memory.durable.remove(&id);
         let statement = match messages {
             0 => "DELETE FROM channel WHERE id = ?1",
             _ => "UPDATE channel SET name = NULL, kept = 0, active = 0 WHERE id = ?1",
@@ -318,50 +313,34 @@ impl Transaction for SqliteTransaction<'_> {
         })
     }
 
-    fn set_channel(&mut self, channel: &Channel<'_>) -> Result<(), Error> {
-        let Channel { name, created_ms, last_seq, published, stays, topic, keep, deleted_ms, .. } = *channel;
-        self.count(name, last_seq, published, created_ms)?;
+    fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
         self.part(|this| {
-            let counts = this.memory.channels.get(this.connection, name, created_ms)?;
-            let limit = |limit: Option<u64>| limit.map(|limit| limit.min(i64::MAX as u64) as i64);
-            let update =
-                "UPDATE channel SET created_ms = min(created_ms, ?2), stays = ?3, topic = ?4, topic_by = ?5,
-                topic_at_ms = ?6, deleted_ms = ?7
-                WHERE id = ?1 AND ifnull(topic_at_ms, 0) <= ifnull(?6, 0) AND ifnull(?6 >= cleared_ms, true)";
-            let (text, by, at_ms) =
-                (topic.map(|it| it.text), topic.map(|it| it.by), topic.map(|it| it.at_ms));
-            let values = params![counts.id, created_ms, stays, text, by, at_ms, deleted_ms];
-            let is_latest = this.connection.prepare_cached(update)?.execute(values)? > 0;
-
-            // Only a server that knew of the retention removes it.
-            this.memory.durable.extend(keep.map(|_| counts.id));
-            if is_latest && this.memory.durable.contains(&counts.id) {
-                counts.is_durable = keep.is_some();
-                let update = "UPDATE channel SET kept = ?2, keep_ms = ?3, keep_bytes = ?4 WHERE id = ?1";
-                let Keep { ms, bytes } = keep.unwrap_or_default();
-                let values = params![counts.id, counts.is_durable, limit(ms), limit(bytes)];
-                this.connection.prepare_cached(update)?.execute(values)?;
-            }
-            Ok(())
+            let counts = this.memory.channels.find(this.connection, name)?;
+            let state = |counts: &mut Counts| ChannelState {
+                is_durable: counts.is_durable,
+                deleted_version: counts.deleted_version,
+            };
+            Ok(counts.map(state).unwrap_or_default())
         })
     }
 
-    fn delete_channel(&mut self, name: &str, at_ms: i64) -> Result<(), Error> {
-        let is_done = "SELECT 1 FROM channel WHERE name = $1 AND cleared_ms >= $2";
-        if self.query_opt(is_done, &[&name, &at_ms])?.is_some() {
-            return Ok(());
-        }
+    fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
+        self.part(|this| this.memory.channels.write(this.connection))?;
+        self.memory.channels.remove(name);
+        Ok(())
+    }
+
+    fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         self.part(|this| this.memory.space.apply(this.connection, Purpose::Deletion))?;
-        crate::repository::delete_channel_dependents(self, name)?;
         let (last_seq, durable_seq) = self.part(|this| this.abandon(name))?;
-        let insert = "INSERT INTO channel (name, created_ms, deleted_ms, cleared_ms, last_seq, durable_seq)
-            VALUES ($1, $2, $2, $2, $3, $4)";
-        self.execute(insert, &[&name, &at_ms, &last_seq, &durable_seq]).map(drop)
+        let insert =
+            "INSERT INTO channel (name, created_ms, last_seq, durable_seq) VALUES ($1, now_ms(), $2, $3)";
+        self.execute(insert, &[&name, &last_seq, &durable_seq]).map(drop)
     }
 
     fn forget_channel(&mut self, name: &str) -> Result<(), Error> {
-        let is_used = "SELECT 1 FROM channel WHERE name = $1
-            AND (stays OR kept OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
+        let is_used = "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
+            OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.memory.server;
         if self.query_opt(is_used, &[&name, &server])?.is_some() {
             return Ok(());

@@ -4,7 +4,7 @@
 use super::archive;
 use super::coordinator::{Coordinator, Effect, Verdict, Who};
 use super::line::Line;
-use crate::operations::{Caller, Messages, Server};
+use crate::operations::{Caller, ChannelUpdate, Messages, Server};
 use crate::rt;
 use hubbub_hub::{Batch, Client, Item, LogLimit};
 use hubbub_shared::access::{Kind, Right};
@@ -191,13 +191,15 @@ impl Fleet {
             return log::warn!(run = report.run.as_str(); "the report is not stored: {refusal}");
         }
         // Keep the channel, so that its history has the last reports.
-        let channel = self.server.hub.channels.find(REPORTS);
-        if channel.is_none_or(|channel| channel.kept().is_none()) {
-            let (topic, by) = ("the reports of test fleets".to_owned(), &self.server.hub.name);
-            if let Err(refusal) = self.server.keep(REPORTS, Some(topic), None, by, None, batch) {
-                log::debug!(channel = REPORTS; "the reports may be forgotten soon: {refusal}");
-            }
-        }
+        let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS)).then(|| {
+            let topic = Some("the reports of test fleets".to_owned());
+            self.server.update_channel(
+                None,
+                REPORTS,
+                ChannelUpdate { topic, ..Default::default() },
+                batch.now,
+            )
+        });
         self.publish(&seat, REPORTS, &report.to_json(), batch);
         let data_dir = self.data_dir.clone();
         // The client's socket counts as open until the report is written, so a server that stops waits for it.
@@ -209,6 +211,11 @@ impl Fleet {
                     run = run.as_str();
                     "the report is on the channel {REPORTS}, but not on the disk: {error}"
                 ),
+            }
+            if let Some(created) = created {
+                if let Err(refusal) = async { created?.await }.await {
+                    log::debug!(channel = REPORTS; "the reports may be forgotten soon: {refusal}");
+                }
             }
             drop(seat);
         });

@@ -1,0 +1,173 @@
+//! Commits changes to channel metadata, and keeps this server's cache in step with the database.
+
+use super::{Barrier, Engine, Hint, POLL_INTERVAL};
+use crate::cluster::ServerManager;
+use crate::net::writer::Writer;
+use crate::rt;
+use crate::store::as_retention;
+use hubbub_hub::quota::{Quotas, Resource, Tenant};
+use hubbub_hub::{Hub, Now, Topic};
+use hubbub_shared::refusal::Refusal;
+use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
+use hubbub_store::{Error, Sql};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// The longest wait for other servers to apply a change: two polls, after which even one without a link has read it.
+const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
+
+/// A change to one channel.
+pub enum ChannelChange {
+    /// Replaces its settings.
+    Put(Metadata),
+    /// Deletes it, with everything that belongs to it.
+    Delete,
+}
+
+/// Connects a server's channels with their metadata in the database.
+pub struct ChannelSync {
+    hub: Arc<Hub>,
+    cluster: Arc<ServerManager>,
+    quotas: Arc<Quotas>,
+    /// The version that the cache has, once it is loaded. Locked on the reader thread while the cache is updated.
+    version: Mutex<Option<i64>>,
+    /// Makes the linked servers update their caches.
+    barrier: OnceLock<Arc<Barrier>>,
+}
+
+impl ChannelSync {
+    /// Creates it for the channels of `hub`. The first [`ChannelSync::refresh`] loads the cache.
+    pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
+        ChannelSync { hub, cluster, quotas, version: Mutex::default(), barrier: OnceLock::new() }
+    }
+
+    /// Commits the change that `plan` returns for the stored state of a channel, and returns that earlier state.
+    ///
+    /// `plan` runs several times, the last time while the channel is locked. The future completes when this server has
+    /// applied the change, and the others have done so or timed out. The reads are charged to `tenant`.
+    ///
+    /// # Errors
+    /// The refusal of `plan`, or `storage`.
+    pub async fn commit(
+        self: Arc<Self>,
+        engine: Engine,
+        tenant: u64,
+        name: String,
+        plan: impl Fn(&mut dyn Sql, &StoredChannel) -> Result<Result<ChannelChange, Refusal>, Error>
+            + Send
+            + Sync
+            + 'static,
+    ) -> Result<StoredChannel, Refusal> {
+        let channel = name.clone();
+        let plan = Arc::new(move |sql: &mut dyn Sql| {
+            let before = channels::get(sql, &channel)?;
+            Ok(plan(sql, &before)?.map(|change| (before, change)))
+        });
+        // A dry run, so that a refused command takes no lock. On PostgreSQL, locking a channel creates its row.
+        let dry_run = plan.clone();
+        engine.store.query(tenant, move |sql| dry_run(sql)).await??;
+
+        let transaction = engine.store.transact_channel(name, move |sql| {
+            let planned = plan(sql)?;
+            match &planned {
+                Ok((before, ChannelChange::Put(new))) if *new != before.metadata => {
+                    channels::put(sql, &before.name, new)?;
+                }
+                Ok((before, ChannelChange::Delete)) => channels::delete(sql, &before.name)?,
+                _ => {}
+            }
+            Ok(planned)
+        });
+        let (before, change) = transaction.await??;
+        let affects_messages = match change {
+            ChannelChange::Put(new) => new.retention != before.metadata.retention,
+            ChannelChange::Delete => {
+                engine.hints.announce(Hint::Retained);
+                true
+            }
+        };
+        if affects_messages {
+            engine.store.clean_soon();
+        }
+
+        let deadline = Instant::now() + SYNC_TIMEOUT;
+        let barrier = self.barrier.get().expect("a server with an engine has started it");
+        futures::join!(self.refresh(&engine), barrier.wait(SYNC_TIMEOUT)).0?;
+        if affects_messages && !self.cluster.everyone().missing.is_empty() {
+            rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
+        }
+        Ok(before)
+    }
+
+    /// Updates the cache from the database.
+    ///
+    /// # Errors
+    /// `storage`.
+    pub async fn refresh(self: &Arc<Self>, engine: &Engine) -> Result<(), Refusal> {
+        let this = self.clone();
+        engine.store.query(Tenant::default().id, move |sql| this.update(sql)).await
+    }
+
+    /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
+    /// the first link and the first [`ChannelSync::commit`].
+    pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
+        rt::spawn(self.clone().poll(engine.clone()));
+        let (this, engine) = (self.clone(), engine.clone());
+        let step = move || this.clone().apply_remote(engine.clone());
+        self.barrier.get_or_init(|| Barrier::start("channels", &self.cluster, writer, step));
+    }
+
+    async fn apply_remote(self: Arc<Self>, engine: Engine) {
+        if self.refresh(&engine).await.is_err() {
+            // The change is not confirmed early, because the next poll may still apply it in time.
+            rt::sleep(SYNC_TIMEOUT).await;
+        }
+    }
+
+    async fn poll(self: Arc<Self>, engine: Engine) {
+        loop {
+            rt::sleep(POLL_INTERVAL).await;
+            let _ = self.refresh(&engine).await;
+        }
+    }
+
+    fn update(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        let (cache, mut cached) = (&self.hub.channels, self.version.lock());
+        // The version is read first: rows that are newer are applied again the next time.
+        let version = channels::version(sql)?;
+        match *cached {
+            Some(cached) if cached == version => {}
+            Some(cached) if cached < version => {
+                let changed = channels::changed_after(sql, cached)?;
+                cache.advance_metadata_version(version);
+                changed.into_iter().for_each(|channel| self.apply(channel));
+            }
+            // The server starts, or the database has lost commits in a failover.
+            _ => {
+                cache.reset_metadata_version(version);
+                let mut stale = cache.metadata.names();
+                channels::for_each(sql, |channel| {
+                    stale.remove(channel.name.as_str());
+                    self.apply(channel);
+                })?;
+                for name in stale {
+                    self.apply(StoredChannel { name: name.into(), ..StoredChannel::default() });
+                }
+            }
+        }
+        *cached = Some(version);
+        Ok(())
+    }
+
+    fn apply(&self, StoredChannel { name, metadata, deleted_version, .. }: StoredChannel) {
+        let tenant = metadata.tenant.as_deref().and_then(Tenant::parse).unwrap_or_default();
+        let metadata = hubbub_hub::Metadata {
+            is_permanent: metadata.is_permanent,
+            topic: metadata.topic.map(|channels::Topic { text, by, at_ms }| Topic { text, by, at_ms }),
+            retention: metadata.retention.map(as_retention),
+            lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
+        };
+        self.hub.channels.set_metadata(&name, metadata, deleted_version, Now::read());
+    }
+}

@@ -1,0 +1,208 @@
+//! Channel metadata: topic, retention, owner, and whether the channel is permanent.
+//!
+//! Every change stamps the channel's row with the next version of a change feed. A deleted channel leaves an empty row,
+//! so the feed needs no log of deletions. Begin a transaction with the channels that it changes, which locks their rows.
+
+use super::{attachment, feed, queue, retained, session_queue};
+use crate::{Error, Keep, Param, Row, Sql, ToParam, Transaction};
+
+const FEED: &str = "channels";
+/// Rows that [`for_each`] reads at a time. A guess: a topic has at most a kilobyte.
+const PAGE: usize = 1_000;
+/// The largest limit of a retention. A time in milliseconds must fit into a message's place.
+const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
+
+/// The settings of a channel. The default is that of a channel that nobody has created.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Metadata {
+    /// Whether the channel exists until it is deleted.
+    pub is_permanent: bool,
+    /// The topic, if there is one.
+    pub topic: Option<Topic>,
+    /// The retention of a durable channel.
+    pub retention: Option<Keep>,
+    /// Who may delete the channel besides admins.
+    pub owner: Option<String>,
+    /// The tenant whose quota it is charged to.
+    pub tenant: Option<String>,
+}
+
+/// The description of a channel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topic {
+    /// The text, which is not empty.
+    pub text: String,
+    /// The name of the client that set it.
+    pub by: String,
+    /// When it was set, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+}
+
+/// The row of a channel.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredChannel {
+    /// The channel's name.
+    pub name: String,
+    /// Its settings.
+    pub metadata: Metadata,
+    /// Whether the database has messages of it.
+    pub has_messages: bool,
+    /// The version of its last deletion, or 0.
+    pub deleted_version: i64,
+}
+
+impl StoredChannel {
+    /// Returns whether the channel has settings or messages.
+    pub fn is_used(&self) -> bool {
+        self.has_messages || self.metadata != Metadata::default()
+    }
+}
+
+macro_rules! select {
+    ($condition:literal) => {
+        concat!(
+            "SELECT name, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant, messages > 0,
+            deleted_version, id FROM channel WHERE name IS NOT NULL AND ",
+            $condition
+        )
+    };
+}
+
+/// Returns the version of the latest change.
+pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
+    feed::head(sql, FEED).map(|(version, _)| version)
+}
+
+/// Returns a channel. One without a row has the default settings.
+pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
+    match sql.query_opt(select!("name = $1"), &[&name])? {
+        Some(row) => decode(&row),
+        None => Ok(StoredChannel { name: name.to_owned(), ..StoredChannel::default() }),
+    }
+}
+
+/// Returns the channels that were changed or deleted after a version.
+pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChannel>, Error> {
+    // `<> 0` selects the partial index. With `> 0`, SQLite would start its scan there.
+    sql.query(select!("version <> 0 AND version > $1"), &[&version])?.iter().map(decode).collect()
+}
+
+/// Calls `each` for all channels that are permanent or durable.
+pub fn for_each(sql: &mut dyn Sql, mut each: impl FnMut(StoredChannel)) -> Result<(), Error> {
+    let mut after = 0_i64;
+    loop {
+        let rows =
+            sql.query(select!("(stays OR kept) AND id > $1 ORDER BY id LIMIT $2"), &[&after, &PAGE])?;
+        let Some(last) = rows.last() else { return Ok(()) };
+        after = last.get(12)?;
+        for row in &rows {
+            each(decode(row)?);
+        }
+    }
+}
+
+/// Returns how many channels are charged to a tenant, and how many of these belong to `owner`.
+pub fn usage(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<(usize, usize), Error> {
+    let select = "SELECT count(*), count(CASE WHEN owner = $2 THEN 1 END) FROM channel
+        WHERE tenant = $1 AND name IS NOT NULL";
+    let row = sql.query_one(select, &[&tenant, &owner])?;
+    Ok((row.get(0)?, row.get(1)?))
+}
+
+/// Returns whether a channel has jobs, such as schedules and queued messages, or a retained message.
+pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1)
+        OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
+    sql.query_one(select, &[&name])?.get(0)
+}
+
+/// Replaces the settings of a channel.
+pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result<(), Error> {
+    sql.flush_channel(name)?;
+    let version = feed::advance(sql, FEED)?.number;
+
+    let Metadata { is_permanent, topic, retention, owner, tenant } = metadata;
+    let (topic, [ms, bytes]) = (topic.as_ref(), limits(retention.unwrap_or_default()));
+    let (text, by, at_ms) = (topic.map(|it| &it.text), topic.map(|it| &it.by), topic.map(|it| it.at_ms));
+    let upsert = "INSERT INTO channel
+            (name, version, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, now_ms())
+        ON CONFLICT (name) DO UPDATE SET version = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6, kept = $7,
+            keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11";
+    let is_durable = retention.is_some();
+    sql.execute(
+        upsert,
+        &[&name, &version, is_permanent, &text, &by, &at_ms, &is_durable, &ms, &bytes, owner, tenant],
+    )?;
+    Ok(())
+}
+
+/// Sets the retention of channels, except for those that were changed after the version `read_at`.
+pub fn set_retention(
+    sql: &mut dyn Transaction,
+    channels: &[(&str, Keep)],
+    read_at: i64,
+) -> Result<(), Error> {
+    channels.iter().try_for_each(|(name, _)| sql.flush_channel(name))?;
+    let version = feed::advance(sql, FEED)?.number;
+
+    let upsert = "INSERT INTO channel (name, version, kept, keep_ms, keep_bytes, created_ms)
+        VALUES ($1, $2, true, $3, $4, now_ms())
+        ON CONFLICT (name) DO UPDATE SET version = $2, kept = true, keep_ms = $3, keep_bytes = $4
+        WHERE channel.version <= $5";
+    let rows = channels.iter().map(|(name, retention)| {
+        let [ms, bytes] = limits(*retention);
+        vec![Param::Text(name), Param::Int(version), ms, bytes, Param::Int(read_at)]
+    });
+    sql.execute_many(upsert, &rows.collect::<Vec<_>>()).map(drop)
+}
+
+/// Deletes a channel with its settings, messages, jobs, retained message and attachments. Its sequence numbers continue.
+pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
+    sql.reset_channel(name)?;
+    let version = feed::advance(sql, FEED)?;
+    // The times are for purging the row, and for merging the files of earlier releases.
+    let update = "UPDATE channel SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3 WHERE name = $1";
+    sql.execute(update, &[&name, &version.number, &version.now_ms])?;
+
+    retained::delete(sql, name)?;
+    session_queue::discount_channel(sql, name)?;
+    queue::delete_by_channel(sql, name)?;
+    attachment::delete_by_channel(sql, name).map(drop)
+}
+
+/// Copies the metadata of a channel to its row in another database.
+pub(crate) fn copy(from: &mut dyn Sql, to: &mut dyn Transaction, name: &str) -> Result<(), Error> {
+    let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant,
+        deleted_ms, cleared_ms FROM channel WHERE name = $1";
+    let update = "UPDATE channel SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6, kept = $7,
+        keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11, deleted_ms = $12, cleared_ms = $13 WHERE name = $1";
+    let row = from.query_one(select, &[&name])?;
+    to.flush_channel(name)?;
+    to.execute_many(update, &[row.0.iter().map(ToParam::to_param).collect()]).map(drop)
+}
+
+fn limits(Keep { ms, bytes }: Keep) -> [Param<'static>; 2] {
+    [ms, bytes].map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
+}
+
+fn decode(row: &Row) -> Result<StoredChannel, Error> {
+    // Earlier releases stored an empty text for a removed topic.
+    let topic = match row.get::<Option<String>>(2)?.filter(|text| !text.is_empty()) {
+        Some(text) => Some(Topic { text, by: row.get(3)?, at_ms: row.get(4)? }),
+        None => None,
+    };
+    let retention = row.get::<bool>(5)?.then_some(Keep { ms: row.get(6)?, bytes: row.get(7)? });
+    Ok(StoredChannel {
+        name: row.get(0)?,
+        metadata: Metadata {
+            is_permanent: row.get(1)?,
+            topic,
+            retention,
+            owner: row.get(8)?,
+            tenant: row.get(9)?,
+        },
+        has_messages: row.get(10)?,
+        deleted_version: row.get(11)?,
+    })
+}
