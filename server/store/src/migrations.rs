@@ -3,6 +3,8 @@
 //! The files in `migrations/` are PostgreSQL, and run on SQLite after the translations of [`crate::sql`]. Use the types
 //! `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and `BIGSERIAL PRIMARY KEY` for an id that is never reused. They follow the
 //! migrations in `migrations/sqlite/` and `migrations/postgres/`, which create the history tables.
+//!
+//! The statements after a line `-- only sqlite` or `-- only postgres`, up to the next such line, run on that database only.
 
 /// The migrations that both databases share.
 pub(crate) const SHARED: &[&str] = &[
@@ -14,6 +16,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/007_mqtt.sql"),
     include_str!("../migrations/008_positions.sql"),
     include_str!("../migrations/009_channels.sql"),
+    include_str!("../migrations/010_replay.sql"),
     // Append here.
 ];
 
@@ -46,3 +49,12 @@ pub(crate) const TABLES: &[&str] = &[
     "mqtt_usage",
     // Append here.
 ];
+
+/// Returns the statements of [`SHARED`] for the database `sqlite` or `postgres`.
+pub(crate) fn shared(database: &'static str) -> impl Iterator<Item = String> {
+    SHARED.iter().map(move |migration| {
+        let mut sections = migration.split("\n-- only ");
+        let common = sections.next();
+        common.into_iter().chain(sections.filter_map(|section| section.strip_prefix(database))).collect()
+    })
+}

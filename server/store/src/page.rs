@@ -3,6 +3,14 @@
 use crate::{Payload, Record};
 use std::convert::Infallible;
 
+/// A pattern replay scans this many times the messages of a page by place, before it resorts to the index of each channel.
+pub(crate) const SCAN_FACTOR: usize = 4;
+
+/// Returns whether such a scan has found enough `places` for a page of `most` messages. The last place may be incomplete.
+pub(crate) fn is_dense(places: usize, most: usize) -> bool {
+    places > 1 + most / 16
+}
+
 /// Some messages, the oldest first.
 #[derive(Debug, Default, Clone)]
 pub struct Page {

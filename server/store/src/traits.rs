@@ -154,6 +154,9 @@ pub trait Reader: Sql + Send {
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error>;
     /// The first messages after a place in these channels, or in all that `accept` wants, in the order of their places: at
     /// most `most` of together `bytes`, but at least one. If [`Page::has_more`], continue after the last place.
+    /// Omits the messages with the server number 0.
+    ///
+    /// A page takes one scan of the channel names at most, and none if `accept` selects some percent of the messages.
     fn replay(
         &self,
         after: u64,

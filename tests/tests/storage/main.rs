@@ -14,6 +14,7 @@ mod history;
 mod kept;
 mod mqtt;
 mod restart;
+mod retention;
 mod schedules;
 mod shared;
 mod timers;

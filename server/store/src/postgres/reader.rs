@@ -2,7 +2,7 @@
 
 use super::address::Address;
 use super::connection::Connection;
-use crate::page::Found;
+use crate::page::{is_dense, Found, SCAN_FACTOR};
 use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -53,6 +53,99 @@ impl PostgresReader {
             Some(connection) => work(connection),
             None => Err(Error::new(Kind::Away, "there is no connection to PostgreSQL")),
         }
+    }
+
+    /// Scans a bounded part of the index of places. Returns `None` if too few of its messages are accepted.
+    fn replay_by_place(
+        &self,
+        after: i64,
+        accept: &mut dyn FnMut(&str) -> bool,
+        (most, bytes): (usize, usize),
+    ) -> Result<Option<Page>, Error> {
+        let select = "SELECT channel, (SELECT name FROM hubbub.channel WHERE id = message.channel), place
+            FROM hubbub.message WHERE server <> 0 AND place > $1 ORDER BY place, server LIMIT $2";
+        let mut found = self.rows(select, &[&after, &((most * SCAN_FACTOR) as i64)])?;
+        let has_more = found.len() == most * SCAN_FACTOR;
+        found.retain(|row| row.get::<_, Option<&str>>(1).is_some_and(&mut *accept));
+        let place = |row: &Row| row.get::<_, i64>(2);
+        if has_more && !is_dense(found.chunk_by(|a, b| place(a) == place(b)).count(), most) {
+            return Ok(None);
+        }
+
+        found.truncate(most + 1);
+        let Some(last) = found.last().map(place) else { return Ok(Some(Page::default())) };
+        let names: HashMap<i64, &str> = found.iter().map(|row| (row.get(0), row.get(1))).collect();
+        // The inner query is materialized, so that no plan looks up each channel.
+        let select = concat!(
+            "WITH scanned AS MATERIALIZED (SELECT * FROM hubbub.message WHERE server <> 0 AND place > $2 AND place <= $3)
+            SELECT ",
+            columns!(),
+            " FROM (
+                SELECT *, sum(bytes) OVER (ORDER BY place, server, channel) - bytes AS earlier FROM scanned
+                WHERE channel IN (SELECT unnest($1::bigint[]))
+            ) AS message JOIN hubbub.origin ON origin.id = message.origin
+            WHERE earlier <= $4 ORDER BY place, message.server"
+        );
+        let ids: Vec<i64> = names.keys().copied().collect();
+        let mut page = Page::default();
+        for row in self.rows(select, &[&ids, &after, &last, &signed(bytes as u64)])? {
+            let channel = page.add_channel(names[&row.get(0)]);
+            if !self.push(&mut page, &row, channel, (most, bytes)) {
+                break;
+            }
+        }
+        page.has_more |= has_more;
+        page.end_between_places();
+        // Everything that the scan found may have been deleted since.
+        Ok(Some(page).filter(|page| !page.is_empty()))
+    }
+
+    /// Merges the first messages of each channel. `channels` has their ids and names.
+    fn replay_by_channel(
+        &self,
+        after: i64,
+        channels: &[Row],
+        (most, bytes): (usize, usize),
+    ) -> Result<Page, Error> {
+        if channels.is_empty() {
+            return Ok(Page::default());
+        }
+        let ids: Vec<i64> = channels.iter().map(|row| row.get(0)).collect();
+        // A part of each channel: what comes after the last of a part is for the next page.
+        let part = (4 * most / ids.len()).max(16).min(most) as i64 + 1;
+        // `server + 0` keeps the planner from choosing the index of places.
+        let select = concat!(
+            "SELECT ",
+            columns!(),
+            " FROM (
+                SELECT message.*, sum(message.bytes) OVER (ORDER BY place, server, id) - message.bytes AS earlier
+                FROM hubbub.channel CROSS JOIN LATERAL (SELECT * FROM hubbub.message
+                    WHERE message.channel = id AND place > $2 AND place <= write_behind_place AND server + 0 <> 0
+                    ORDER BY place, server LIMIT $3) AS message
+                WHERE id = ANY($1)
+            ) AS message JOIN hubbub.origin ON origin.id = message.origin
+            WHERE earlier <= $4 ORDER BY place, message.server LIMIT $5"
+        );
+        let limits = (signed(bytes as u64), signed(most as u64 + 1));
+        let rows = self.rows(select, &[&ids, &after, &part, &limits.0, &limits.1])?;
+        let mut page = Page::default();
+        let names: HashMap<i64, &str> = channels.iter().map(|row| (row.get(0), row.get(1))).collect();
+        let mut known: HashMap<i64, (u32, i64)> = HashMap::new();
+        for row in &rows {
+            let id: i64 = row.get(0);
+            let (channel, count) =
+                known.entry(id).or_insert_with(|| (page.add_channel(names.get(&id).unwrap_or(&"")), 0));
+            *count += 1;
+            if !self.push(&mut page, row, *channel, (most, bytes)) {
+                break;
+            }
+            if *count == part {
+                page.has_more = true;
+                break;
+            }
+        }
+        page.end_between_places();
+        Ok(page)
     }
 
     /// Adds a row to a page, unless it is beyond the limits. Returns whether it was added.
@@ -141,48 +234,27 @@ impl Reader for PostgresReader {
         bytes: usize,
     ) -> Result<Page, Error> {
         let most = most.min(MAX_ROWS);
-        let select = "SELECT id, name FROM hubbub.channel WHERE name IS NOT NULL AND last_place > $1
-            AND ($2::text[] IS NULL OR name = ANY($2))";
-        let names: Option<Vec<String>> =
-            names.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
-        let mut channels = self.rows(select, &[&signed(after), &names])?;
+        let limits = (most, bytes);
+        if names.is_none() {
+            if let Some(page) = self.replay_by_place(signed(after), accept, limits)? {
+                return Ok(page);
+            }
+        }
+
+        let mut channels = match names {
+            Some(names) => {
+                let select =
+                    "SELECT id, name FROM hubbub.channel WHERE write_behind_place > $1 AND name = ANY($2)";
+                self.rows(select, &[&signed(after), &names])?
+            }
+            None => {
+                let select =
+                    "SELECT id, name FROM hubbub.channel WHERE write_behind_place > $1 AND name IS NOT NULL";
+                self.rows(select, &[&signed(after)])?
+            }
+        };
         channels.retain(|row| names.is_some() || accept(row.get(1)));
-        if channels.is_empty() {
-            return Ok(Page::default());
-        }
-        let ids: Vec<i64> = channels.iter().map(|row| row.get(0)).collect();
-        // A part of each channel: what comes after the last of a part is for the next page.
-        let part = (4 * most / ids.len()).max(16).min(most) as i64 + 1;
-        let select = concat!(
-            "SELECT ",
-            columns!(),
-            " FROM (
-                SELECT message.*, sum(bytes) OVER (ORDER BY place, server, channel) - bytes AS earlier FROM unnest($1::bigint[]) AS id
-                CROSS JOIN LATERAL (SELECT * FROM hubbub.message
-                    WHERE channel = id AND place > $2 ORDER BY place, server LIMIT $3) AS message
-            ) AS message JOIN hubbub.origin ON origin.id = message.origin
-            WHERE earlier <= $4 ORDER BY place, message.server LIMIT $5"
-        );
-        let limits = (signed(bytes as u64), signed(most as u64 + 1));
-        let rows = self.rows(select, &[&ids, &signed(after), &part, &limits.0, &limits.1])?;
-        let mut page = Page::default();
-        let names: HashMap<i64, &str> = channels.iter().map(|row| (row.get(0), row.get(1))).collect();
-        let mut known: HashMap<i64, (u32, i64)> = HashMap::new();
-        for row in &rows {
-            let id: i64 = row.get(0);
-            let (channel, count) =
-                known.entry(id).or_insert_with(|| (page.add_channel(names.get(&id).unwrap_or(&"")), 0));
-            *count += 1;
-            if !self.push(&mut page, row, *channel, (most, bytes)) {
-                break;
-            }
-            if *count == part {
-                page.has_more = true;
-                break;
-            }
-        }
-        page.end_between_places();
-        Ok(page)
+        self.replay_by_channel(signed(after), &channels, limits)
     }
 
     fn messages(&self) -> Result<u64, Error> {

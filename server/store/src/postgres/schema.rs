@@ -1,10 +1,10 @@
 //! The tables in PostgreSQL, in a schema of their own, and how those of older versions become new ones.
 
 use super::connection::Connection;
-use crate::migrations::SHARED;
+use crate::migrations;
 use crate::{Error, Kind};
 
-/// The migrations that precede [`SHARED`].
+/// The migrations that precede [`migrations::SHARED`].
 const OWN: &[&str] = &[
     include_str!("../../migrations/postgres/v1.sql"),
     include_str!("../../migrations/postgres/v2.sql"),
@@ -37,7 +37,7 @@ fn steps(connection: &mut Connection) -> Result<(), Error> {
         }
         true => connection.one("SELECT version FROM hubbub.hub", &[])?.get::<_, i32>(0) as usize,
     };
-    let steps = [OWN, SHARED].concat();
+    let steps: Vec<_> = OWN.iter().map(|&sql| sql.to_owned()).chain(migrations::shared("postgres")).collect();
     if version > steps.len() {
         let message = format!(
             "the database was written by a newer Hubbub (its version is {version}, this server knows {}): install that one",

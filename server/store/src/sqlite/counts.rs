@@ -1,8 +1,7 @@
 //! What the writer remembers of channels between transactions, so that adding a message reads nothing. Rows that
 //! changed are written once, at the end of a transaction. Used only by [`crate::Transaction`].
 
-use super::schema::ACTIVE_SHIFT;
-use rusqlite::{params, Connection, OptionalExtension, Result};
+use rusqlite::{params, params_from_iter, Connection, OptionalExtension, Result};
 use std::collections::HashMap;
 
 /// The cache is cleared when it has more channels. It takes up to 3 MB, which a server that is short of memory cannot reclaim.
@@ -24,9 +23,10 @@ pub struct Counts {
     pub messages: u64,
     pub bytes: u64,
     pub last_place: u64,
-    active: u64,
+    /// The place of the last message whose server number is not 0.
+    pub write_behind_place: u64,
     /// The numbers as they are in the database.
-    written: [u64; 6],
+    written: [u64; 7],
     /// Whether the numbers may have changed.
     is_used: bool,
 }
@@ -37,8 +37,16 @@ impl Counts {
         Counts { id, messages: 1, ..Counts::default() }
     }
 
-    fn numbers(&self) -> [u64; 6] {
-        [self.last_seq, self.published, self.messages, self.bytes, self.last_place, self.durable_seq]
+    fn numbers(&self) -> [u64; 7] {
+        [
+            self.last_seq,
+            self.published,
+            self.messages,
+            self.bytes,
+            self.last_place,
+            self.durable_seq,
+            self.write_behind_place,
+        ]
     }
 }
 
@@ -121,7 +129,7 @@ impl Channels {
     pub fn write(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
             "UPDATE channel SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
-             durable_seq = ?7 WHERE id = ?1",
+             durable_seq = ?7, write_behind_place = ?8 WHERE id = ?1",
         )?;
         for index in self.used.drain(..) {
             let counts = &mut self.counts[index];
@@ -131,30 +139,18 @@ impl Channels {
                 continue;
             }
             counts.written = numbers;
-            let [last_seq, published, messages, bytes, last_place, durable_seq] =
-                numbers.map(|number| number as i64);
-            update.execute(params![
-                counts.id,
-                last_seq,
-                published,
-                messages,
-                bytes,
-                last_place,
-                durable_seq
-            ])?;
-            let active = counts.last_place >> ACTIVE_SHIFT;
-            if counts.active != active {
-                counts.active = active;
-                let update = "UPDATE channel SET active = ?2 WHERE id = ?1";
-                connection.prepare_cached(update)?.execute([counts.id, active as i64])?;
-            }
+            update.execute(params_from_iter(
+                [counts.id].into_iter().chain(numbers.map(|number| number as i64)),
+            ))?;
         }
         Ok(())
     }
 }
 
 fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
-    let select = "SELECT id, last_seq, published, messages, bytes, last_place, active, durable_seq, kept, deleted_version
+    let select =
+        "SELECT id, last_seq, published, messages, bytes, last_place, write_behind_place, durable_seq, kept,
+        deleted_version
         FROM channel WHERE name = ?1";
     let read = |row: &rusqlite::Row<'_>| {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
@@ -165,7 +161,7 @@ fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
             messages: number(3)?,
             bytes: number(4)?,
             last_place: number(5)?,
-            active: number(6)?,
+            write_behind_place: number(6)?,
             durable_seq: number(7)?,
             is_durable: row.get(8)?,
             deleted_version: row.get(9)?,

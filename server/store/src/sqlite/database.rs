@@ -125,9 +125,9 @@ impl Sqlite {
 
     fn with(connection: Connection, files: Files, locks: Option<(WriteLock, Slot)>) -> Result<Sqlite, Error> {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
-        // `active` only grows with `last_place`, so this reads few rows.
-        let select = "SELECT number, origin, max((SELECT max(last_place) FROM server), ifnull((SELECT max(last_place)
-            FROM channel WHERE active = (SELECT max(active) FROM channel)), 0)) FROM server, hub WHERE slot = ?1";
+        let select = "SELECT number, origin,
+            max((SELECT max(last_place) FROM server), (SELECT ifnull(max(last_place), 0) FROM channel))
+            FROM server, hub WHERE slot = ?1";
         let insert =
             "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
             WHERE number <> 0 AND number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";

@@ -1,6 +1,5 @@
 //! Merges the file of a server of an earlier version into the shared one, for `hubbubd migrate`.
 
-use super::schema::ACTIVE_SHIFT;
 use super::space::Purpose;
 use super::transaction::BYTES;
 use super::{Sqlite, SqliteReader};
@@ -66,9 +65,7 @@ impl Sqlite {
             "INSERT OR IGNORE INTO main.merged_file SELECT number, $1 FROM source.server",
             &[&path],
         )?;
-        let script = include_str!("merge.sql")
-            .replace("{BYTES}", BYTES)
-            .replace("{ACTIVE_SHIFT}", &ACTIVE_SHIFT.to_string());
+        let script = include_str!("merge.sql").replace("{BYTES}", BYTES);
         transaction.part(|transaction| {
             transaction.memory.channels.clear();
             transaction.connection.execute_batch(&script)

@@ -8,6 +8,7 @@ mod files;
 mod lock;
 mod merge;
 mod reader;
+mod replay;
 mod schema;
 mod space;
 mod transaction;

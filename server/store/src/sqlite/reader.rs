@@ -3,12 +3,10 @@
 use super::database::{check_owner, BUSY_TIMEOUT};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
-use super::schema::ACTIVE_SHIFT;
+use super::replay::{Keys, Search};
 use crate::page::Found;
 use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Result as Done, Row};
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -141,51 +139,23 @@ impl Reader for SqliteReader {
         bytes: usize,
     ) -> Result<Page, Error> {
         self.read(|connection| {
+            let search = Search { connection, after: signed(after), most };
+            let Keys { keys, has_more } = match names {
+                Some(names) => search.named(names)?,
+                None => search.matching(accept)?,
+            };
+
             let mut page = Page::default();
-            // The next place of each channel, and where it is.
-            let mut next = BinaryHeap::new();
-            let mut first = connection
-                .prepare_cached("SELECT min(place) FROM message WHERE channel = ?1 AND place > ?2")?;
-            let mut named = connection.prepare_cached("SELECT id FROM channel WHERE name = ?1")?;
-            for name in names.into_iter().flatten() {
-                let Some(id) = named.query_row([name], |row| row.get::<_, i64>(0)).optional()? else {
-                    continue;
-                };
-                let place: Option<i64> = first.query_row([id, signed(after)], |row| row.get(0))?;
-                next.extend(place.map(|place| Reverse((place, id, page.add_channel(name)))));
-            }
-            let mut active = connection.prepare_cached(
-                "SELECT id, name FROM channel WHERE active >= ?1 AND last_place > ?2 AND name IS NOT NULL",
-            )?;
-            let mut rows = active.query([signed(after >> ACTIVE_SHIFT), signed(after)])?;
-            while let Some(row) = if names.is_some() { None } else { rows.next()? } {
-                let name = row.get_ref(1)?.as_str()?;
-                if !accept(name) {
-                    continue;
-                }
-                let id: i64 = row.get(0)?;
-                let place: Option<i64> = first.query_row([id, signed(after)], |row| row.get(0))?;
-                next.extend(place.map(|place| Reverse((place, id, page.add_channel(name)))));
-            }
-            let select = format!(
-                "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place >= ?2 ORDER BY place, server"
-            );
-            let mut select = connection.prepare_cached(&select)?;
-            while let Some(Reverse((place, id, name))) = next.pop() {
-                let until = next.peek().map_or(i64::MAX, |Reverse((place, ..))| *place);
-                let mut rows = select.query([id, place])?;
-                while let Some(row) = rows.next()? {
-                    let place = row.get(0)?;
-                    if place > until {
-                        next.push(Reverse((place, id, name)));
-                        break;
-                    }
-                    if !self.push(&mut page, row, name, (most, bytes))? {
-                        page.end_between_places();
-                        return Ok(page);
-                    }
+            let mut select =
+                connection.prepare_cached(&format!("SELECT {COLUMNS} FROM message WHERE rowid = ?1"))?;
+            for key in keys {
+                let channel = page.add_channel(&key.channel);
+                if !select.query_row([key.rowid], |row| self.push(&mut page, row, channel, (most, bytes)))? {
+                    break;
                 }
             }
+            page.has_more |= has_more;
+            page.end_between_places();
             Ok(page)
         })
     }

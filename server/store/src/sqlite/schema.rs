@@ -1,7 +1,7 @@
 //! The tables, and how files of older versions get them. Called when the writer opens a file.
 
 use super::dialect::translate_migration;
-use crate::migrations::SHARED;
+use crate::migrations::{shared, SHARED};
 use rusqlite::{Connection, Result};
 
 /// In the file's header, so that the file is recognised: `Hubb`.
@@ -24,11 +24,11 @@ pub const LATEST: usize = OWN.len() + SHARED.len();
 
 /// Returns all migrations, in order.
 pub fn migrations() -> Vec<String> {
-    OWN.iter().map(|&sql| sql.to_owned()).chain(SHARED.iter().copied().map(translate_migration)).collect()
+    OWN.iter()
+        .map(|&sql| sql.to_owned())
+        .chain(shared("sqlite").map(|sql| translate_migration(&sql)))
+        .collect()
 }
-
-/// Turns a place into `active`: a value lasts for 70 minutes.
-pub const ACTIVE_SHIFT: u32 = 13 + 22;
 
 /// The version of a file; 0 if it is new.
 pub fn version(connection: &Connection) -> Result<usize> {

@@ -165,6 +165,9 @@ impl<'a> SqliteTransaction<'a> {
             ])?;
             counts.last_seq = counts.last_seq.max(seq);
             counts.last_place = counts.last_place.max(record.place);
+            if server != 0 {
+                counts.write_behind_place = counts.write_behind_place.max(record.place);
+            }
             counts.messages += 1;
             counts.bytes += record.bytes();
             this.last_place = this.last_place.max(record.place);
@@ -180,7 +183,7 @@ impl<'a> SqliteTransaction<'a> {
         self.memory.channels.remove(name);
         let statement = match messages {
             0 => "DELETE FROM channel WHERE id = ?1",
-            _ => "UPDATE channel SET name = NULL, kept = 0, active = 0 WHERE id = ?1",
+            _ => "UPDATE channel SET name = NULL, kept = 0 WHERE id = ?1",
         };
         self.connection.prepare_cached(statement)?.execute([id])?;
         let update = "UPDATE server SET last_place = max(last_place, ?1)";
