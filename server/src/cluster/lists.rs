@@ -4,7 +4,7 @@
 
 use crate::access::View;
 use crate::services::{message_bytes, Answers, LookUp, Page, RetentionWindow, Services};
-use hubbub_hub::{Batch, Channel, Client, Hub, Past, Record, Since, Source, Stamp};
+use hubbub_hub::{Batch, Channel, Client, Hub, Record, Since, Source, Stamp};
 use hubbub_shared::access::Kind as About;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::event::Message;
@@ -29,6 +29,12 @@ const LOOK_AT_SERVICE: usize = 1 << 10;
 
 /// Channels that are taken from the hub at a time. A guess.
 const PART: usize = 64;
+
+/// The messages of one channel in a page from memory. A guess at a millisecond.
+pub const PAGE: usize = 1_000;
+
+/// Bytes of messages in such a page, roughly. A guess: pages of some servers come at a time.
+const PAGE_BYTES: usize = 2 << 20;
 
 /// Up to this many subscriptions to one channel are compared, so that a client with several counts once in the list
 /// of channels. A guess.
@@ -228,7 +234,7 @@ pub fn history(
     };
 
     let past = channel.past(since, limit, history);
-    let messages = remembered(hub, &channel, &past, batch);
+    let messages = remembered(hub, &channel, past.iter(), batch);
     // Others have written to the database that all servers share, and some of them may be gone.
     let is_whole = past.is_whole && hub.channels.tail.origin().is_none();
     let size = |(_, record): (u64, Record<'_>)| (history.id(record.place), record.bytes());
@@ -236,7 +242,12 @@ pub fn history(
     (Some(HistoryReply { messages, ..HistoryReply::default() }), rest)
 }
 
-fn remembered(hub: &Hub, channel: &Channel, past: &Past, batch: &mut Batch) -> Vec<Message> {
+fn remembered<'a>(
+    hub: &Hub,
+    channel: &Channel,
+    records: impl Iterator<Item = (u64, Record<'a>)>,
+    batch: &mut Batch,
+) -> Vec<Message> {
     let mut bytes = 0;
     let message = |(seq, record): (u64, Record<'_>)| {
         bytes += record.item.payload.raw().len() + record.item.headers.map_or(0, str::len);
@@ -253,7 +264,7 @@ fn remembered(hub: &Hub, channel: &Channel, past: &Past, batch: &mut Batch) -> V
             reply: record.item.reply.as_deref(),
         })
     };
-    let messages: Vec<_> = past.iter().filter_map(message).collect();
+    let messages: Vec<_> = records.filter_map(message).collect();
     batch.worked(LOOK * messages.len() + bytes);
     messages
 }
@@ -261,13 +272,13 @@ fn remembered(hub: &Hub, channel: &Channel, past: &Past, batch: &mut Batch) -> V
 /// The messages after a place that this server accepted and has in memory, of all channels that the patterns cover.
 pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
     let mut left = patterns.into_iter();
-    let (mut pattern, mut page) = (None, Page::default());
+    let (mut pattern, mut page, mut bytes) = (None, Page::default(), 0);
     let mut last: Arc<str> = "".into();
     Box::new(move |hub, _, batch| {
         let since = Since::AfterId(MessageId { place, server: 0 });
         while !batch.is_long() {
             let Some(next) = pattern.take().or_else(|| left.next()) else {
-                return Some(Some(std::mem::take(&mut page)));
+                return Some(Some(Page::join([std::mem::take(&mut page)])));
             };
             let prefix = literal_prefix(&next);
             let mut channels = match next.to_channel() {
@@ -278,10 +289,34 @@ pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
             batch.worked(LOOK * channels.len());
             channels.retain(|channel| channel.name.starts_with(prefix));
             let is_over = !next.is_wild() || channels.is_empty();
-            last = channels.last().filter(|_| !is_over).map_or_else(|| "".into(), |last| last.name.clone());
-            for channel in channels.iter().filter(|channel| next.matches(&channel.name)) {
+            for channel in &channels {
+                last = channel.name.clone();
+                if !next.matches(&channel.name) {
+                    continue;
+                }
                 let past = channel.past(since, usize::MAX, &hub.channels.history);
-                page.add(remembered(hub, channel, &past, batch));
+                batch.worked(LOOK / 4 * past.len());
+                let until = page.until.map_or(u64::MAX, |until| until.place);
+                let records = past.iter().take_while(|(_, record)| record.place <= until);
+                let mut messages = remembered(hub, channel, records.take(PAGE + 1), batch);
+                if messages.len() > PAGE {
+                    messages.truncate(PAGE);
+                    page.until = messages[PAGE - 1].id;
+                }
+
+                bytes += messages.iter().map(message_bytes).sum::<usize>();
+                page.messages.extend(messages);
+                if bytes > 2 * PAGE_BYTES {
+                    page = Page::join([std::mem::take(&mut page)]);
+                    page.cut(usize::MAX, PAGE_BYTES);
+                    bytes = page.messages.iter().map(message_bytes).sum();
+                }
+                if batch.is_long() {
+                    break;
+                }
+            }
+            if is_over {
+                last = "".into();
             }
             pattern = (!is_over).then_some(next);
         }

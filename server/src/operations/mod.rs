@@ -18,6 +18,7 @@ mod incoming;
 mod latest;
 mod logins;
 mod membership;
+mod memory_pages;
 mod metadata;
 mod mqtt;
 mod offline;

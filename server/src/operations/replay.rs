@@ -10,8 +10,9 @@
 use super::channels::subscribed;
 use super::context::{Asker, Outcome, Result};
 use super::durable::is_shared;
+use super::memory_pages::MemoryPages;
 use super::Server;
-use crate::cluster::lists::{self, Listing};
+use crate::cluster::lists;
 use crate::cluster::questions::Question;
 use crate::services::{message_bytes, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo};
 use hubbub_hub::{is_servers_own, memory, Batch, Client, Handler, Hub, Stamp, Subscription, Take};
@@ -74,8 +75,8 @@ pub struct Replay {
     sent: BTreeSet<MessageId>,
     /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
     floor: MessageId,
-    /// This server's part of the next page, while it is collected.
-    local: Option<Listing<Page>>,
+    /// This server's part of the pages.
+    local: MemoryPages,
     response: Arc<Mutex<Option<Response>>>,
     is_requested: bool,
     tries: usize,
@@ -114,7 +115,7 @@ impl Replay {
             after: if has_skew { rewind(id) } else { id },
             sent: BTreeSet::new(),
             floor: if has_skew { rewind(id) } else { id },
-            local: None,
+            local: MemoryPages::default(),
             response: Arc::default(),
             is_requested: false,
             tries: 0,
@@ -241,10 +242,7 @@ impl Replay {
         let hub = &server.hub;
         let patterns: Vec<Pattern> = self.subscriptions.iter().map(|new| new.pattern.clone()).collect();
         let place = lists::place_after(self.after, hub);
-        let local = self.local.get_or_insert_with(|| lists::after(patterns.clone(), place));
-        let Some(local) = local(hub, &server.services, batch) else { return };
-        let local = local.unwrap_or_default();
-        self.local = None;
+        let Some(local) = self.local.after(&patterns, place, hub, &server.services, batch) else { return };
         self.is_requested = true;
         self.delivered = hub.channels.tail.lock().position();
 

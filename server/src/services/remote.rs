@@ -165,25 +165,7 @@ pub struct Page {
     pub head: Option<u64>,
 }
 
-/// Bytes of messages in a page, roughly. A guess: pages of some servers come at a time.
-const MAX_PAGE_BYTES: usize = 2 << 20;
-
 impl Page {
-    /// Adds messages, in any order. If there are too many, the page covers only the first ones.
-    pub fn add(&mut self, messages: Vec<Message>) {
-        if messages.is_empty() {
-            return;
-        }
-        let until = self.until;
-        self.messages.extend(
-            messages.into_iter().filter(|message| until.is_none_or(|until| message.id <= Some(until))),
-        );
-        if self.messages.iter().map(message_bytes).sum::<usize>() > 2 * MAX_PAGE_BYTES {
-            self.messages.sort_by_key(|message| message.id);
-            self.cut(usize::MAX, MAX_PAGE_BYTES);
-        }
-    }
-
     /// Keeps the first messages within these limits, at least one. The page covers no more than these then.
     ///
     /// Messages of several servers with the same `place` stay together, because the next page is read after a place.
