@@ -27,7 +27,7 @@ use crate::retention;
 use clap::ArgMatches;
 use hubbub_hub::quota::Allowance;
 use hubbub_hub::Retention;
-use hubbub_shared::limits::Limits;
+use hubbub_shared::limits::{Limits, MAX_DURATION};
 use hubbub_shared::names::Pattern;
 use log::LevelFilter;
 use places::Places;
@@ -360,6 +360,11 @@ impl Stage {
         let history_messages =
             self.take("history-messages", own.history_messages, count(0..=10_000_000), usize::to_string);
         let history_bytes = self.take("history-bytes", own.history_bytes, bytes(0..=64 * GIB), show_bytes);
+        let history_age_s =
+            self.take("history-age", own.history_age_s as u64, seconds(1..=MAX_DURATION.as_secs()), show_s)
+                as usize;
+        let history_disk_bytes =
+            self.take("history-disk-bytes", own.history_disk_bytes, bytes(0..=65_536 * GIB), show_bytes);
         let history_total_bytes =
             self.take("history-total-bytes", own.history_total_bytes, bytes(0..=1024 * GIB), show_bytes);
         let max_factor_bits =
@@ -395,7 +400,9 @@ impl Stage {
             max_channels,
             history_messages,
             history_bytes,
+            history_age_s,
             history_total_bytes,
+            history_disk_bytes,
             max_factor_bits,
             max_fibonacci,
             idle_timeout_s,

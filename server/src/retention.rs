@@ -4,6 +4,7 @@
 use bytesize::ByteSize;
 use hubbub_hub::Retention;
 use hubbub_shared::duration;
+use hubbub_shared::limits::Limits;
 use hubbub_shared::names::{quote, Pattern};
 use std::time::Duration;
 
@@ -32,18 +33,31 @@ pub fn rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none").map(rule).collect()
 }
 
+/// Formats a retention as [`parse`] reads it.
+pub fn show(Retention { seconds, bytes }: Retention) -> String {
+    let time =
+        seconds.map_or("forever".into(), |s| humantime::format_duration(Duration::from_secs(s)).to_string());
+    let bytes = bytes.map(|bytes| format!("/{}", ByteSize(bytes).display().iec())).unwrap_or_default();
+    format!("{time}{bytes}").replace(' ', "")
+}
+
+/// Formats the retention of non-durable channels, which also limits the number of messages.
+pub fn show_default(limits: &Limits) -> String {
+    let retention =
+        Retention { seconds: Some(limits.history_age_s as u64), bytes: Some(limits.history_bytes as u64) };
+    format!("{}/{}msgs", show(retention), limits.history_messages)
+}
+
 /// Writes rules so that they can be read again.
 pub fn show_rules(rules: &[(Pattern, Retention)]) -> String {
     if rules.is_empty() {
         return "none".into();
     }
-    let show = |(pattern, Retention { seconds, bytes }): &(Pattern, Retention)| {
-        let time =
-            seconds.map(|s| humantime::format_duration(Duration::from_secs(s)).to_string().replace(' ', ""));
-        let bytes = bytes.map(|bytes| format!("/{}", ByteSize(bytes).display().iec()).replace(' ', ""));
-        format!("{pattern}={}{}", time.as_deref().unwrap_or("forever"), bytes.unwrap_or_default())
-    };
-    rules.iter().map(show).collect::<Vec<_>>().join(",")
+    rules
+        .iter()
+        .map(|(pattern, retention)| format!("{pattern}={}", show(*retention)))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]

@@ -160,8 +160,12 @@ pub struct Limits {
     pub history_messages: usize,
     /// Bytes in the history of one channel. Protocol; the oldest are dropped.
     pub history_bytes: usize,
-    /// Bytes in the history of all channels together. Protocol; the histories of channels unused for longest are dropped.
+    /// Seconds for which a non-durable channel retains a message. Protocol.
+    pub history_age_s: usize,
+    /// Bytes of history in memory, for all channels together. Protocol; over it, busy channels lose unsaved messages.
     pub history_total_bytes: usize,
+    /// Bytes of non-durable history in the database. Protocol; the largest channels lose their oldest messages.
+    pub history_disk_bytes: usize,
     /// Bits of a number for the service `factor`: what it can compute in milliseconds. Over it: `too-large`.
     pub max_factor_bits: u32,
     /// The largest index for the service `fibonacci`. A guess: its 208,988 digits fit into a frame of the default
@@ -194,9 +198,11 @@ impl Default for Limits {
             max_memory: 1 << 30,
             max_clients: 960,
             max_channels: 1 << 20,
-            history_messages: 100,
-            history_bytes: 256 << 10,
+            history_messages: 10_000,
+            history_bytes: 4 << 20,
+            history_age_s: 30 * 86_400,
             history_total_bytes: 256 << 20,
+            history_disk_bytes: 1 << 30,
             max_factor_bits: 64,
             max_fibonacci: 1_000_000,
             idle_timeout_s: 60,

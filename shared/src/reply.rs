@@ -248,6 +248,12 @@ pub struct ChannelInfo {
     pub messages: u64,
     /// When it was created, UTC with milliseconds.
     pub created_at: String,
+    /// Whether its messages are committed before they are acknowledged.
+    #[serde(default)]
+    pub durable: bool,
+    /// How much it retains: a time or `forever`, and its other limits after slashes, such as `30days/4.0MiB/10000msgs`.
+    #[serde(default)]
+    pub retention: String,
 }
 
 /// The answer to `channels`.

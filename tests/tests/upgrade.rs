@@ -65,6 +65,8 @@ impl Fixture {
         assert!(hub.wait_end().success());
 
         let hub = server().start();
+        let age = hub.operator().ask("hello").json()["limits"]["history_age_s"].clone();
+        assert_eq!(age, 3_155_760_000_u64, "the default age limit would delete the old history");
         self.check_access(&hub);
         self.check_channels(&hub);
     }

@@ -12,6 +12,7 @@ mod channel;
 mod channel_manager;
 mod client;
 mod client_manager;
+mod clock;
 mod counters;
 mod eviction;
 mod expiry;
@@ -43,6 +44,7 @@ pub use channel::{Channel, Retention, Unsaved};
 pub use channel_manager::{is_servers_own, ChannelManager, Restored, Source};
 pub use client::{Client, Handler, Login, Owner, Subscription, Take, Terms};
 pub use client_manager::{new_name, ClientManager, UNNAMED};
+pub use clock::ClockMonitor;
 pub use counters::{Counters, BOUNDS_US};
 pub use format::Format;
 pub use history::{History, Keep, Past, Record, Since};
@@ -248,6 +250,16 @@ impl Hub {
         };
         self.announce(&closed, batch);
         self.observers.iter().for_each(|observer| observer.client_closed(self, client, &info, batch));
+    }
+
+    /// Returns the time before which the messages of a channel have expired, in milliseconds since the Unix epoch.
+    pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
+        let default = Some(self.limits.history_age_s as u64);
+        let seconds = self.channels.retention(channel).map_or(default, |retention| retention.seconds);
+        let age_ms = seconds.and_then(|seconds| i64::try_from(seconds.saturating_mul(1000)).ok());
+        age_ms
+            .filter(|_| self.channels.history.clock.lock().is_steady(now))
+            .map_or(i64::MIN, |ms| now.unix_ms - ms)
     }
 
     /// Publishes an event about this server.

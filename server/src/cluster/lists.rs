@@ -3,6 +3,7 @@
 //! sends anything.
 
 use crate::access::View;
+use crate::retention;
 use crate::services::{message_bytes, Answers, LookUp, Page, RetentionWindow, Services};
 use hubbub_hub::{Batch, Channel, Client, Hub, Record, Since, Source, Stamp};
 use hubbub_shared::access::Kind as About;
@@ -164,7 +165,7 @@ pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> 
     let mut rows = Rows::new(MAX_LIST_ROWS);
     // The names of the hub's own channels are less than this.
     let mut last: Arc<str> = if prefix.is_empty() { "%".into() } else { "".into() };
-    let first = prefix.clone();
+    let (first, mut default_retention) = (prefix.clone(), None);
     Box::new(move |hub, _, batch| loop {
         let from = if *last == *"" { Bound::Included(&*first) } else { Bound::Excluded(&*last) };
         let part = hub.channels.after(from, PART);
@@ -180,12 +181,22 @@ pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> 
             if pattern.as_ref().is_none_or(|pattern| pattern.matches(&channel.name))
                 && view.shows(About::Channel, &channel.name)
             {
+                let durable = hub.channels.retention(&channel.name);
                 let row = ChannelInfo {
                     name: channel.name.to_string(),
                     topic: hub.channels.metadata.topic(&channel.name).map(|t| t.text).unwrap_or_default(),
                     subscribers: subscribers(hub, &channel.name, batch),
                     messages: channel.messages(),
                     created_at: Stamp::of(channel.created_ms).to_string(),
+                    durable: durable.is_some(),
+                    retention: durable.map_or_else(
+                        || {
+                            default_retention
+                                .get_or_insert_with(|| retention::show_default(&hub.limits))
+                                .clone()
+                        },
+                        retention::show,
+                    ),
                 };
                 let bytes = channel_bytes(&row);
                 rows.push(row, bytes, &hub.limits, batch);
@@ -234,7 +245,7 @@ pub fn history(
     };
 
     let past = channel.past(since, limit, history);
-    let messages = remembered(hub, &channel, past.iter(), batch);
+    let messages = remembered(hub, &channel, past.iter(), usize::MAX, batch);
     // Others have written to the database that all servers share, and some of them may be gone.
     let is_whole = past.is_whole && hub.channels.tail.origin().is_none();
     let size = |(_, record): (u64, Record<'_>)| (history.id(record.place), record.bytes());
@@ -242,13 +253,19 @@ pub fn history(
     (Some(HistoryReply { messages, ..HistoryReply::default() }), rest)
 }
 
+/// Converts the first `most` records that have not expired.
 fn remembered<'a>(
     hub: &Hub,
     channel: &Channel,
     records: impl Iterator<Item = (u64, Record<'a>)>,
+    most: usize,
     batch: &mut Batch,
 ) -> Vec<Message> {
-    let mut bytes = 0;
+    let mut records = records.peekable();
+    if records.peek().is_none() {
+        return Vec::new();
+    }
+    let (expired_before, mut bytes) = (hub.expired_before(&channel.name, batch.now), 0);
     let message = |(seq, record): (u64, Record<'_>)| {
         bytes += record.item.payload.raw().len() + record.item.headers.map_or(0, str::len);
         Message::of(&MessageRef {
@@ -264,7 +281,8 @@ fn remembered<'a>(
             reply: record.item.reply.as_deref(),
         })
     };
-    let messages: Vec<_> = records.filter_map(message).collect();
+    let messages: Vec<_> =
+        records.filter(|(_, record)| record.at_ms >= expired_before).filter_map(message).take(most).collect();
     batch.worked(LOOK * messages.len() + bytes);
     messages
 }
@@ -298,7 +316,7 @@ pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
                 batch.worked(LOOK / 4 * past.len());
                 let until = page.until.map_or(u64::MAX, |until| until.place);
                 let records = past.iter().take_while(|(_, record)| record.place <= until);
-                let mut messages = remembered(hub, channel, records.take(PAGE + 1), batch);
+                let mut messages = remembered(hub, channel, records, PAGE + 1, batch);
                 if messages.len() > PAGE {
                     messages.truncate(PAGE);
                     page.until = messages[PAGE - 1].id;
@@ -424,7 +442,7 @@ pub(super) fn cut<T>(rows: &mut Vec<T>, limit: usize, max_bytes: usize, bytes: i
 
 /// The approximate size of a channel's row in a reply.
 fn channel_bytes(channel: &ChannelInfo) -> usize {
-    150 + channel.name.len() + 2 * channel.topic.len()
+    200 + channel.name.len() + 2 * channel.topic.len()
 }
 
 /// The approximate size of a service's row in a reply.
@@ -599,6 +617,8 @@ mod tests {
             subscribers,
             messages: 2,
             created_at: created_at.into(),
+            durable: false,
+            retention: String::new(),
         };
         let list = |channels| ChannelsReply { channels, truncated: false, missing: Vec::new() };
         let mut all = list(vec![row("ops", "", 1, "2026-02-01"), row("web", "w", 1, "2026-01-01")]);

@@ -172,12 +172,16 @@ options! {
     "keep" "CHANNEL=TIME" ["none"] (many)
         "Channels whose messages are committed to disk before they are acknowledged, and for how long they are kept, \
          such as alerts.>=30d or audit=forever/1GiB";
-    "history-messages" "N" ["100"]
-        "Messages kept in the history of each channel; 0 keeps none";
-    "history-bytes" "BYTES" ["256KiB"]
-        "Bytes kept in the history of each channel; 0 keeps none";
+    "history-messages" "N" ["10000"]
+        "Messages kept in the history of each non-durable channel; 0 keeps none";
+    "history-bytes" "BYTES" ["4MiB"]
+        "Bytes kept in the history of each non-durable channel; 0 keeps none";
+    "history-age" "TIME" ["30days"]
+        "How long a non-durable channel keeps a message";
+    "history-disk-bytes" "BYTES" ["1GiB"]
+        "The disk budget of all non-durable channels together. Beyond it, the largest ones lose their oldest messages";
     "history-total-bytes" "BYTES" ["256MiB"]
-        "Bytes kept in the history of all channels together. Beyond that, the histories of the channels unused for longest are dropped";
+        "Memory for the history of all channels together. Beyond it, busy channels lose messages that are not saved yet";
     "max-factor-bits" "N" ["64"]
         "The most bits of a number to factor. If too low, legitimate requests are refused";
     "max-fibonacci" "N" ["1000000"]

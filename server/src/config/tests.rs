@@ -159,6 +159,8 @@ fn every_option_reports_errors_from_each_source() {
         ("keep", "alerts"),
         ("history-messages", "1.5"),
         ("history-bytes", "lots"),
+        ("history-age", "0s"),
+        ("history-disk-bytes", "lots"),
         ("history-total-bytes", "2TiB"),
         ("max-factor-bits", "65"),
         ("max-fibonacci", "10000001"),

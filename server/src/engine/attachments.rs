@@ -2,10 +2,10 @@
 
 use super::Engine;
 use crate::rt;
-use crate::store::{ClockMonitor, Store};
+use crate::store::Store;
 use bytes::Bytes;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::Now;
+use hubbub_hub::{ClockMonitor, Now};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
 use hubbub_store::{repository, Error, Sql};

@@ -196,10 +196,17 @@ pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Resul
     for (option, limit) in [
         ("history-messages", &mut config.limits.history_messages),
         ("history-bytes", &mut config.limits.history_bytes),
+        ("history-age", &mut config.limits.history_age_s),
+        ("history-disk-bytes", &mut config.limits.history_disk_bytes),
         ("max-channels", &mut config.limits.max_channels),
         ("files", &mut config.web.files),
     ] {
         policy.resolve_limit(option, limit, config.explicit.contains(&option));
+    }
+    if matches!(config.store, StoreConfig::Memory) {
+        // The rest of the database is for durable state.
+        let budget = &mut config.limits.history_disk_bytes;
+        *budget = (*budget).min(config.limits.max_memory / MEMORY_SHARE / 4);
     }
     // A full disk must not prevent the start that frees space.
     if let Err(error) = policy.save(database) {

@@ -72,8 +72,8 @@ impl Job for Change {
         channels.into_iter().map(|channel| Adds { channel: channel.to_owned(), keys: Vec::new() }).collect()
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        self.added = import(&self.new, self.server, transaction)?;
+    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
+        self.added = import(&self.new, self.server, transaction, hub)?;
         Ok(())
     }
 
@@ -84,11 +84,14 @@ impl Job for Change {
 }
 
 /// Adds messages of an earlier time, and returns how many were new.
-fn import(new: &Import, server: u16, transaction: &mut dyn Transaction) -> Result<usize, Error> {
+fn import(new: &Import, server: u16, transaction: &mut dyn Transaction, hub: &Hub) -> Result<usize, Error> {
     let mut added = 0;
     for message in &new.messages {
         // Checked before.
         let Some((at_ms, place)) = Import::time_and_place(message) else { continue };
+        if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
+            continue;
+        }
         let headers = message.headers_json();
         let text = json::string(message.data.get());
         let record = Record {

@@ -6,7 +6,6 @@
 
 pub mod acl;
 mod archive;
-mod clock;
 mod health;
 mod policy;
 mod saver;
@@ -14,14 +13,13 @@ mod transact;
 
 pub use acl::has_acl;
 pub use archive::{message, OnDisk};
-pub use clock::ClockMonitor;
 pub use policy::{as_keep, as_retention, RetentionPolicy};
 pub use saver::as_stored;
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, Hub, Restored};
+use hubbub_hub::{memory, Batch, ClockMonitor, Hub, Restored};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -166,10 +164,11 @@ impl Store {
             doubts: Vec::new(),
             results: results.clone(),
         };
-        let (queue, clock) = (shared.clone(), writer.saver.clock.clone());
+        let (queue, reading_hub) = (shared.clone(), hub.clone());
         let read = move || {
             while to_read.recv_blocking().is_ok() {
                 let Some((_, read)) = queue.reads.lock().pop() else { continue };
+                reader.set_expiry(saver::expiry(&reading_hub));
                 let _ = results.send_blocking(vec![read(&mut *reader)]);
             }
         };
@@ -183,7 +182,7 @@ impl Store {
         Ok(Store {
             is_in_memory,
             shared,
-            clock,
+            clock: hub.channels.history.clock.clone(),
             reads,
             next_read: AtomicU64::new(0),
             results: received,
@@ -208,6 +207,12 @@ impl Store {
     /// Returns whether data may be deleted for its age. It may not for an hour after the wall clock has jumped.
     pub fn may_expire(&self) -> bool {
         self.clock.lock().is_steady(hubbub_hub::Now::read())
+    }
+
+    /// Pauses expiry, as if the wall clock had jumped.
+    #[cfg(test)]
+    pub fn simulate_clock_jump(&self) {
+        self.clock.lock().is_steady(hubbub_hub::Now { unix_ms: 0, ..hubbub_hub::Now::read() });
     }
 
     /// Whether there is memory for so many bytes more that wait to be written.

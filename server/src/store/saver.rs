@@ -3,21 +3,21 @@
 //! It takes its time: if more is published than the disk takes, some channels wait, and their older messages are out of
 //! date before they are saved.
 
-use super::clock::ClockMonitor;
 use super::Then;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
-use hubbub_store::{Adds, Database, Durability, Error, Kind, Record, Transaction};
-use parking_lot::Mutex;
+use hubbub_store::{Adds, Database, Durability, Error, Expiry, Kind, Record, Transaction};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How old a message is when it is saved, if the disk keeps up. A crash loses no more.
 const EVERY: Duration = Duration::from_millis(200);
-/// How long it saves without a pause, and how much longer the pause is then. They bound what busy channels cost: a
-/// twentieth of a core.
+/// How long it saves without a pause.
 const AT_A_TIME: Duration = Duration::from_millis(20);
-const PAUSE: u32 = 19;
+/// How many times as long the pause is, by the messages per second that are published. A quiet server catches up quickly, a busy
+/// one gives a twentieth of a core, and a hundredth in a flood, most of which would be trimmed soon anyway.
+const PAUSES: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Messages in one transaction. A guess at some ten milliseconds: others wait for it.
 const MAX_MESSAGES: usize = 2_000;
 /// When to try again after an error. A guess.
@@ -27,10 +27,12 @@ const SYNC_EVERY: Duration = Duration::from_secs(5);
 /// How often old messages are looked for, and how many are deleted at a time.
 const IDLE: Duration = Duration::from_secs(10);
 const MAX_DELETED: usize = 2_000;
+/// How many times as long as a scan of all channels the pause before the next one is.
+const SWEEP_PAUSE: u32 = 99;
 /// How often a transaction is tried that another server was in the way of.
 const MAX_TRIES: usize = 3;
 
-/// When to save again.
+/// When to call [`Saver::save`] again.
 pub struct NextSave {
     /// At this time.
     pub at: Instant,
@@ -45,7 +47,14 @@ pub struct Saver {
     results: Sender<Vec<Then>>,
     /// What is wrong with the disk, if it failed last time.
     pub problem: Option<Kind>,
-    pub(super) clock: Arc<Mutex<ClockMonitor>>,
+    /// When to save again, at the earliest.
+    next_save: Instant,
+    /// When it last saved, and how many messages had been published by then.
+    last_save: (Instant, u64),
+    /// When it may scan the sizes of all channels again.
+    next_sweep: Instant,
+    /// The bytes that it has saved since the last scan. `None` if no channel can have grown, or got a lower limit.
+    unswept: Option<usize>,
     /// When to delete old messages again.
     pub(super) next_clean: Instant,
     /// When to sync what was saved, if it is not yet.
@@ -60,7 +69,10 @@ impl Saver {
             hub: hub.clone(),
             results,
             problem: None,
-            clock: Arc::new(Mutex::new(ClockMonitor::new(Now::read()))),
+            next_save: Instant::now(),
+            last_save: (Instant::now(), 0),
+            next_sweep: Instant::now(),
+            unswept: Some(0),
             next_clean: Instant::now(),
             next_sync: None,
         }
@@ -68,47 +80,75 @@ impl Saver {
 
     /// Saves what has changed, and deletes messages whose time is over. Returns when to do that again.
     pub fn save(&mut self) -> NextSave {
-        let started = Instant::now();
         // First, because saving fails until this has made room on a full disk.
-        let cleaned = self.clean(started);
-        let saved = self.save_until(started + AT_A_TIME);
-        let is_done = saved.and_then(|is_done| self.sync(started).and(cleaned).map(|()| is_done));
-        let took = started.elapsed();
-        let is_all = is_done.as_ref().is_ok_and(|done| *done) && !self.hub.channels.history.await_change();
-        let pause = match is_done {
-            Err(_) => AFTER_ERROR,
-            Ok(false) => EVERY.max(took * PAUSE),
-            Ok(true) => EVERY,
-        };
-        let again = started + took + pause;
-        let later = self.next_sync.map_or(self.next_clean, |sync| sync.min(self.next_clean)).max(again);
-        NextSave { at: if is_all { later } else { again }, on_change: is_all.then_some(again) }
+        self.clean();
+        if self.next_save <= Instant::now() {
+            self.save_some();
+        }
+        self.sync();
+        if self.unswept.is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8) {
+            self.next_clean = self.next_clean.min(self.next_sweep);
+        }
+
+        let later = self.next_sync.map_or(self.next_clean, |sync| sync.min(self.next_clean));
+        if self.hub.channels.history.await_change() {
+            NextSave { at: later.min(self.next_save), on_change: None }
+        } else {
+            NextSave { at: later, on_change: Some(self.next_save) }
+        }
     }
 
-    fn sync(&mut self, now: Instant) -> Result<(), Error> {
-        if self.next_sync.take_if(|at| *at <= now).is_some() {
+    /// Saves for a moment, and decides how long to pause.
+    fn save_some(&mut self) {
+        let started = Instant::now();
+        let is_done = self.save_until(started + AT_A_TIME);
+
+        let (now, published) = (Instant::now(), self.hub.counters.messages_in.get());
+        let (before, published_before) = std::mem::replace(&mut self.last_save, (now, published));
+        let rate = published.saturating_sub(published_before) as f64 / (now - before).as_secs_f64();
+        let factor = PAUSES.iter().find(|(max_rate, _)| rate <= *max_rate).map_or(1, |(_, factor)| *factor);
+        let pause = ((now - started) * factor).min(MAX_PAUSE);
+        self.next_save = match is_done {
+            Err(_) => now + AFTER_ERROR,
+            Ok(false) => now + pause,
+            Ok(true) => now + pause.max(EVERY),
+        };
+    }
+
+    fn sync(&mut self) {
+        if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
             let synced = self.database.sync();
             self.note(&synced);
-            return synced;
         }
-        Ok(())
     }
 
-    fn clean(&mut self, now: Instant) -> Result<(), Error> {
-        if self.next_clean <= now {
-            // At the epoch nothing is too old, but deleted channels and byte limits still apply.
-            let wall = Now::read();
-            let now_ms = if self.clock.lock().is_steady(wall) { wall.unix_ms } else { 0 };
-            let has_more = self
-                .database
-                .clean(now_ms, MAX_DELETED)
-                .inspect_err(|error| log::debug!("cannot delete old messages: {error}"))?;
-            self.next_clean = if has_more { now } else { now + IDLE };
-            if self.problem == Some(Kind::Full) {
-                self.note(&Ok(()));
-            }
+    /// Deletes some messages, if that is due. Its work is proportional to what was written, so it may take half of the time.
+    fn clean(&mut self) {
+        let started = Instant::now();
+        if self.next_clean > started {
+            return;
         }
-        Ok(())
+
+        let sweep = self.unswept.take_if(|_| self.next_sweep <= started);
+        let sweep = sweep.map(|_| self.hub.limits.history_disk_bytes as u64);
+        let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
+        let now = Instant::now();
+        if sweep.is_some() {
+            self.next_sweep = now + ((now - started) * SWEEP_PAUSE).min(IDLE);
+        }
+        self.next_clean = match has_more {
+            Ok(true) => now + (now - started),
+            Ok(false) => now + IDLE,
+            Err(error) => {
+                log::debug!("cannot delete old messages: {error}");
+                self.unswept = Some(0);
+                self.next_clean = now + AFTER_ERROR;
+                return;
+            }
+        };
+        if self.problem == Some(Kind::Full) {
+            self.note(&Ok(()));
+        }
     }
 
     /// Saves everything, because the server stops.
@@ -164,6 +204,8 @@ impl Saver {
         self.transact(Durability::Soon, &adds, |transaction| {
             channels.iter().try_for_each(|(channel, unsaved)| save(transaction, channel, unsaved, &hub))
         })?;
+        let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.new.as_deref());
+        *self.unswept.get_or_insert(0) += saved.map(Past::memory).sum::<usize>();
         self.next_sync.get_or_insert_with(|| Instant::now() + SYNC_EVERY);
         Ok(())
     }
@@ -186,6 +228,9 @@ impl Saver {
                 break written;
             }
         };
+        if durability == Durability::Disk || !adds.is_empty() {
+            self.unswept.get_or_insert(0);
+        }
         self.note(&written);
         written
     }
@@ -213,6 +258,15 @@ impl Saver {
         });
         let _ = self.results.send_blocking(vec![announce]);
     }
+}
+
+/// Returns which messages have expired now.
+pub(super) fn expiry(hub: &Hub) -> Expiry {
+    let now = Now::read();
+    if !hub.channels.history.clock.lock().is_steady(now) {
+        return Expiry::NEVER;
+    }
+    Expiry { now_ms: now.unix_ms, max_age_ms: hub.limits.history_age_s as i64 * 1000 }
 }
 
 /// Saves what has changed of a channel.

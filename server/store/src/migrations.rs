@@ -17,6 +17,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/008_positions.sql"),
     include_str!("../migrations/009_channels.sql"),
     include_str!("../migrations/010_replay.sql"),
+    include_str!("../migrations/011_retention.sql"),
     // Append here.
 ];
 

@@ -1,13 +1,14 @@
 //! Statements that are written once and run on both databases.
 //!
 //! Statements use PostgreSQL's syntax, restricted to what SQLite also understands, with parameters `$1`, `$2`, and so on.
-//! Three constructs are translated for SQLite:
+//! These constructs are translated for SQLite:
 //!
 //! | construct | meaning |
 //! |---|---|
 //! | `= ANY($1)` | membership in a list parameter |
 //! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks; SQLite has one writer at a time and needs none |
 //! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
+//! | `message.bytes` | [`crate::Record::bytes`], which only PostgreSQL stores |
 //!
 //! PostgreSQL runs transactions at `READ COMMITTED`, so lock the rows that a decision depends on. It also needs a cast
 //! around sums, `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in text: store payloads as bytes.

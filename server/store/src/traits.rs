@@ -2,7 +2,7 @@
 //! several.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Channel, ChannelState, Error, Page, Record, Sql, Taken};
+use crate::{Channel, ChannelState, Error, Expiry, Page, Record, Sql, Taken};
 use std::path::Path;
 use std::time::Duration;
 
@@ -58,9 +58,13 @@ pub trait Database: Send {
     ) -> Result<Box<dyn Transaction + 'a>, Error>;
     /// Writes everything to disk that was committed [`Durability::Soon`].
     fn sync(&mut self) -> Result<(), Error>;
-    /// Deletes messages of kept channels that are too old or too many, and those of deleted channels: at most `most` in
-    /// one transaction, and fewer if they are large. Returns whether there is more to do: call it again then.
-    fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error>;
+    /// Deletes expired messages and those of deleted channels: about `most` in one transaction, and fewer if they are large.
+    /// Returns whether there is more to do: call it again then.
+    ///
+    /// With a `budget`, it also scans all channels, and this and the following calls delete the oldest messages of those that
+    /// are too large: of durable ones beyond their byte limit, and of the largest others until all these together take at most
+    /// `budget` bytes on disk.
+    fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error>;
     /// Returns whether the disk had next to no room for messages at the last transaction, as far as that is known.
     fn is_nearly_full(&self) -> bool {
         false
@@ -150,6 +154,10 @@ pub trait Transaction: Sql {
 pub trait Reader: Sql + Send {
     /// Runs several statements on one consistent snapshot of the database.
     fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error>;
+    /// Omits expired messages from the following pages, even if they are not deleted yet.
+    fn set_expiry(&mut self, expiry: Expiry);
+    /// Returns what was last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
+    fn expiry(&self) -> Expiry;
     /// The newest messages of a channel: at most `most` of together `bytes`, but at least one.
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error>;
     /// The first messages after a place in these channels, or in all that `accept` wants, in the order of their places: at

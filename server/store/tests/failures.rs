@@ -46,7 +46,7 @@ fn child_that_appends() {
         let (place, seq) = append(&mut database, durability, &"x".repeat(count % 3000)).unwrap();
         writeln!(out, "committed {place} {seq}").unwrap();
         if count % 100 == 99 {
-            database.clean(NOW_MS, 1000).unwrap();
+            database.clean(hubbub_store::Expiry::NEVER, Some(u64::MAX), 1000).unwrap();
         }
     }
 }

@@ -253,6 +253,13 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
         .collect()
 }
 
+fn clean(database: &mut Sqlite, now_ms: i64, most: usize) {
+    let mut budget = Some(u64::MAX);
+    while database.clean(hubbub_store::Expiry { now_ms, max_age_ms: i64::MAX }, budget.take(), most).unwrap()
+    {
+    }
+}
+
 fn run(steps: Vec<Step>) {
     // In memory if possible: what a disk adds is tested elsewhere, and takes a minute.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
@@ -270,7 +277,7 @@ fn run(steps: Vec<Step>) {
             }
             Step::Clean { most } => {
                 let now_ms = (place >> 13) as i64;
-                while database.clean(now_ms, most).unwrap() {}
+                clean(&mut database, now_ms, most);
                 model.clean(now_ms);
             }
             Step::Commit | Step::RollBack => {}
@@ -297,7 +304,7 @@ fn run(steps: Vec<Step>) {
         model.compare(&database, &mut *reader);
     }
     let now_ms = (place >> 13) as i64;
-    while database.clean(now_ms, 100).unwrap() {}
+    clean(&mut database, now_ms, 100);
     model.clean(now_ms);
     model.compare(&database, &mut *reader);
     let report = check(folder.path()).unwrap();

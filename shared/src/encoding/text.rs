@@ -320,7 +320,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Channels(list) => {
             for c in &list.channels {
                 let topic = if c.topic.is_empty() { String::new() } else { format!(" — {}", c.topic) };
-                rows.row(&format!("{} subscribers={} messages={}{topic}", c.name, c.subscribers, c.messages));
+                let counts = format!("subscribers={} messages={}", c.subscribers, c.messages);
+                let durable = if c.durable { " durable" } else { "" };
+                rows.row(&format!("{} {counts} retention={}{durable}{topic}", c.name, c.retention));
             }
             more(count(list.channels.len(), "channel"), list.truncated, &list.missing)
         }

@@ -30,9 +30,9 @@ fn a_channel_exists_from_its_first_mention(encoding: Encoding) {
         bob> subscribe wild.*
         bob= ok subscribed to wild.*
         bob> channels
-        bob= …one subscribers=0 messages=0
-        bob= …three subscribers=0 messages=1
-        bob= …two subscribers=1 messages=0
+        bob= …one subscribers=0 messages=0 retention=30days/4.0MiB/10000msgs
+        bob= …three subscribers=0 messages=1 retention=30days/4.0MiB/10000msgs
+        bob= …two subscribers=1 messages=0 retention=30days/4.0MiB/10000msgs
         bob= ok 3 channels
         bob> who one
         bob= ok 0 clients
@@ -74,7 +74,7 @@ fn a_channel_is_deleted_by_its_creator_or_an_operator(encoding: Encoding) {
         bob> delete ops
         bob= ok deleted ops
         bob> channels
-        bob= …ops subscribers=1 messages=1
+        bob= …ops subscribers=1 messages=1 retention=30days/4.0MiB/10000msgs
         bob= ok 1 channel
         bob> history ops
         bob= ok 0 messages
@@ -221,8 +221,8 @@ fn channels_are_listed_by_pattern(encoding: Encoding) {
         bob> subscribe a.b a.c b $sys.client.opened
         bob= ok subscribed to a.b a.c b $sys.client.opened
         bob> channels a.*
-        bob= …a.b subscribers=1 messages=0
-        bob= …a.c subscribers=1 messages=0
+        bob= …a.b subscribers=1 messages=0 retention=30days/4.0MiB/10000msgs
+        bob= …a.c subscribers=1 messages=0 retention=30days/4.0MiB/10000msgs
         bob= ok 2 channels
         bob> list >
         bob= …a.b …

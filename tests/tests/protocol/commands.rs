@@ -168,9 +168,9 @@ fn the_whole_table_in_one_conversation(encoding: Encoding) {
         bob= …eve …
         bob= ok 2 clients
         bob> channels
-        bob= …a.b subscribers=1 messages=1
-        bob= …nobody.listens subscribers=0 messages=1
-        bob= …ops subscribers=2 messages=1 — everything else
+        bob= …a.b subscribers=1 messages=1 retention=30days/4.0MiB/10000msgs
+        bob= …nobody.listens subscribers=0 messages=1 retention=30days/4.0MiB/10000msgs
+        bob= …ops subscribers=2 messages=1 retention=30days/4.0MiB/10000msgs — everything else
         bob= ok 3 channels
         bob> history ops
         bob= …[ops] eve: Build 512 failed

@@ -89,7 +89,7 @@ fn long_messages_arrive_whole_and_in_order(encoding: Encoding) {
             assert_eq!(text.line(), format!("[{channel}] ann: {data}"));
         }
     });
-    // As many as the default of 256 KiB has room for.
+    // As many as the history has room for.
     let past = wild.ask("history long 10").json().clone();
     let past: Vec<_> =
         past["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();

@@ -65,10 +65,24 @@ fn an_explicit_change_replaces_a_stored_retention(disk: &Disk) {
 }
 
 fn an_omitted_history_limit_keeps_its_stored_value(disk: &Disk) {
-    let publish = format!("publish ops {}", "x".repeat(2_000));
-    run(disk, &["--history-messages", "1000", "--history-bytes", "1MiB"], &[publish.as_str(); 300]);
+    let publish = format!("publish ops {}", "x".repeat(20_000));
+    let limits = [
+        "--history-messages=20000",
+        "--history-bytes=8MiB",
+        "--history-age=90d",
+        "--history-disk-bytes=2GiB",
+    ];
+    run(disk, &limits, &[publish.as_str(); 300]);
+    disk.sql(&format!("UPDATE message SET at_ms = at_ms - {}", 60 * 86_400_000_u64));
+    disk.sql("UPDATE channel SET oldest_ms = 0");
     run(disk, &[], &["publish ops y"]);
     assert_eq!(stored_messages(disk, "ops"), 301);
+
+    let limits = disk.hub().start().operator().ask("hello").json()["limits"].clone();
+    assert_eq!(
+        (&limits["history_messages"], &limits["history_disk_bytes"]),
+        (&20_000.into(), &(2_u64 << 30).into())
+    );
     run(disk, &["--history-messages", "10"], &["publish ops y"]);
     assert_eq!(stored_messages(disk, "ops"), 10);
 }

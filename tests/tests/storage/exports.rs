@@ -47,7 +47,7 @@ fn a_kept_channel_moves_to_another_hub_with_its_ids(disk: &Disk) {
 }
 
 fn a_recent_channel_remembers_the_last_messages_of_a_file(disk: &Disk) {
-    let hub = disk.hub().start();
+    let hub = disk.hub().args(["--history-messages=100", "--history-age=100y"]).start();
     let message = |n: u64| {
         let at = format!("2026-05-01T09:{:02}:{:02}.000Z", n / 60, n % 60);
         format!(r#"{{"channel":"ops","from":"bob","seq":{n},"origin":"old-1","at":"{at}","data":{n}}}"#)
@@ -56,6 +56,10 @@ fn a_recent_channel_remembers_the_last_messages_of_a_file(disk: &Disk) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("ops.jsonl");
     std::fs::write(&file, (1..=300).map(message).collect::<String>()).unwrap();
+    assert!(
+        import(&disk.another().hub().start(), &file).starts_with("imported 0 messages"),
+        "they have expired"
+    );
     assert_eq!(import(&hub, &file), "imported 300 messages\n");
     assert!(import(&hub, &file).starts_with("imported 0 messages"));
     let history = hubbub(&hub, ["history", "ops", "--raw"]).ok().to_owned();

@@ -53,7 +53,7 @@ fn the_last_messages_are_remembered(disk: &Disk, encoding: Encoding) {
 }
 
 fn the_oldest_go_first(disk: &Disk, encoding: Encoding) {
-    let hub = disk.hub().start();
+    let hub = disk.hub().args(["--history-messages", "100"]).start();
     let mut client = hub.client(encoding);
     for n in 1..=130 {
         client.ask(&format!("publish ops {n}")).ok();
@@ -225,8 +225,8 @@ fn a_server_that_missed_the_creation_of_a_durable_channel_returns_all_of_it() {
     let Some(server) = hubbub_tests::postgres::shared() else { return };
     let url = server.database();
     // They share the database, but not a run directory, so they are not linked.
-    let [alpha, beta] =
-        ["alpha", "beta"].map(|name| hub::builder().name(name).args(["--store", &url]).start());
+    let [alpha, beta] = ["alpha", "beta"]
+        .map(|name| hub::builder().name(name).args(["--store", &url, "--history-messages", "100"]).start());
     let mut client = alpha.client(Encoding::Json);
     client.ask("create ops keep=1d").ok();
     for _ in 0..110 {

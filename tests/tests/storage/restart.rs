@@ -34,7 +34,7 @@ fn a_stopped_server_remembers_everything(disk: &Disk) {
         (&channel["name"], &channel["topic"], &channel["messages"]),
         (&json!("ops"), &json!("deploys of the shop"), &json!(150))
     );
-    let kept: Vec<String> = (51..=150).map(|n| n.to_string()).collect();
+    let kept: Vec<String> = (1..=150).map(|n| n.to_string()).collect();
     assert_eq!(data(&mut eve, "ops"), kept);
     // Numbers and ids go on.
     let last = eve.ask("history ops 1").json()["messages"][0].clone();

@@ -1,10 +1,16 @@
 //! How both databases replay, expire and evict stored messages.
 
 use hubbub_shared::message_id::MessageId;
-use hubbub_store::{Adds, Database, Durability, Payload, Reader, Record};
-use hubbub_tests::{on_every_store, Disk};
+use hubbub_store::repository::history::{self, Query};
+use hubbub_store::{Adds, Database, Durability, Expiry, Payload, Range, Reader, Record};
+use hubbub_tests::{on_every_store, wait, Disk, Encoding};
 
-on_every_store!(a_replay_examines_few_channels_per_message);
+on_every_store!(
+    a_replay_examines_few_channels_per_message,
+    messages_expire_by_their_timestamps,
+    the_budget_evicts_from_the_largest_non_durable_channels,
+    a_server_retains_by_its_options,
+);
 
 const NOW_MS: i64 = 1_797_532_800_000;
 
@@ -66,4 +72,105 @@ fn a_replay_examines_few_channels_per_message(disk: &Disk) {
     let (narrow, examined) = replay(&*reader, |name| name == "c5");
     assert_eq!(narrow, [5, 1_005, 2_005]);
     assert!(examined < 1_500, "{examined}");
+}
+
+fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<u64>) {
+    while database.clean(expiry, budget.take(), 3).unwrap() {}
+}
+
+fn messages_expire_by_their_timestamps(disk: &Disk) {
+    const DAY_MS: i64 = 86_400_000;
+    let mut database = disk.open("alpha");
+    let at = |day: i64| NOW_MS + day * DAY_MS;
+    // The day of each message's place, and of its timestamp. Clocks were ahead for the first and the fourth.
+    let days = [(0, 365), (1, 1), (5, 5), (365, 365), (366, 2), (367, 6)];
+    let mut messages = Vec::new();
+    for (channel, server) in
+        [("recent", Some(7)), ("durable", Some(MessageId::DURABLE)), ("forever", Some(7))]
+    {
+        for (seq, (place, day)) in (1..).zip(days) {
+            let place = MessageId::place_at(at(place)) + messages.len() as u64;
+            messages.push((channel.to_owned(), Record { place, at_ms: at(day), server, ..record(seq) }));
+        }
+    }
+    save(&mut *database, &messages);
+    disk.sql("UPDATE channel SET kept = true WHERE name <> 'recent'");
+    disk.sql(&format!("UPDATE channel SET keep_ms = {} WHERE name = 'durable'", 20 * DAY_MS));
+
+    let all: &[u64] = &[1, 2, 3, 4, 5, 6];
+    let mut reader = database.reader().unwrap();
+    for (day, recent, durable) in
+        [(10, all, all), (14, &[1, 3, 4, 6], all), (24, &[1, 4], &[1, 3, 4, 6]), (380, &[], &[1, 4])]
+    {
+        let expiry = Expiry { now_ms: at(day), max_age_ms: 10 * DAY_MS };
+        let expected = [("recent", recent), ("durable", durable), ("forever", all)];
+        for is_deleted in [false, true] {
+            reader.set_expiry(if is_deleted { Expiry::NEVER } else { expiry });
+            for (channel, seqs) in expected {
+                let newest = reader.newest(channel, Range::ALL, 10, 1 << 20).unwrap();
+                let (names, accept) = ([channel], |name: &str| name == channel);
+                let [named, matching] = [Some(&names[..]), None].map(|names| {
+                    let query = Query {
+                        after: Some(0),
+                        position: 0,
+                        names,
+                        accept: &accept,
+                        most: 10,
+                        bytes: 1 << 20,
+                    };
+                    history::read(&mut *reader, &query).unwrap()
+                });
+                for page in [newest, named, matching] {
+                    assert_eq!(
+                        Vec::from_iter(page.iter().map(|(_, record)| record.seq)),
+                        seqs,
+                        "{channel}, day {day}"
+                    );
+                }
+            }
+            clean(&mut *database, expiry, None);
+        }
+    }
+    assert_eq!(reader.messages().unwrap(), 8);
+}
+
+fn the_budget_evicts_from_the_largest_non_durable_channels(disk: &Disk) {
+    let mut database = disk.open("alpha");
+    let counts = [("small", 5), ("durable", 90), ("medium", 30), ("large", 60)];
+    let names = counts.iter().flat_map(|(name, count)| std::iter::repeat_n(name.to_string(), *count));
+    save(&mut *database, &names.zip((0..).map(record)).collect::<Vec<_>>());
+    disk.sql("UPDATE channel SET kept = true WHERE name = 'durable'");
+
+    // A message counts 101 bytes.
+    let stored =
+        || disk.sql("SELECT channel, count(*), min(seq) FROM history GROUP BY channel ORDER BY channel");
+    clean(&mut *database, Expiry::NEVER, Some(75 * 101));
+    assert_eq!(stored(), ["durable|90|5", "large|40|145", "medium|30|95", "small|5|0"]);
+    clean(&mut *database, Expiry::NEVER, Some(25 * 101));
+    assert_eq!(stored(), ["durable|90|5", "large|10|175", "medium|10|115", "small|5|0"]);
+}
+
+fn a_server_retains_by_its_options(disk: &Disk) {
+    let hub = disk.hub().args(["--history-age=1s", "--keep=audit=1h/1MiB"]).start();
+    let mut client = hub.client(Encoding::Json);
+    for channel in ["audit", "ops"] {
+        client.ask(&format!("publish {channel} x")).ok();
+    }
+    let list = client.ask("channels").json()["channels"].clone();
+    let shown = [0, 1].map(|row| format!("{} {}", list[row]["durable"], list[row]["retention"]));
+    assert_eq!(shown, [r#"true "1h/1.0MiB""#, r#"false "1s/4.0MiB/10000msgs""#]);
+    wait::until("the message to expire", || {
+        crate::restart::data(&mut client, "ops").is_empty().then_some(())
+    });
+    assert_eq!(crate::restart::data(&mut client, "audit"), ["x"]);
+
+    let disk = disk.another();
+    let hub = disk.hub().args(["--history-disk-bytes=50000"]).start();
+    let mut client = hub.client(Encoding::Json);
+    for _ in 0..10 {
+        client.ask(&format!("publish ops {}", "x".repeat(20_000))).ok();
+    }
+    wait::until("the eviction", || {
+        (disk.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"]).then_some(())
+    });
 }

@@ -129,6 +129,7 @@ pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failu
                 ("NAME", Side::Left),
                 ("SUBSCRIBERS", Side::Right),
                 ("MESSAGES", Side::Right),
+                ("RETENTION", Side::Left),
                 ("CREATED", Side::Left),
                 ("TOPIC", Side::Left),
             ]);
@@ -137,6 +138,7 @@ pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failu
                     c.name.clone(),
                     c.subscribers.to_string(),
                     c.messages.to_string(),
+                    format!("{}{}", c.retention, if c.durable { ", durable" } else { "" }),
                     c.created_at.clone(),
                     c.topic.clone(),
                 ]);

@@ -19,7 +19,9 @@ pub use remembered::Remembered;
 pub use turns::Turns;
 
 use crate::channel::{Channel, Retention};
+use crate::clock::ClockMonitor;
 use crate::memory;
+use crate::time::Now;
 use hubbub_shared::limits::{Limits, MAX_DEAD_LETTER_BYTES, QUEUE_LIVES};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{is_dead, is_inbox, Pattern};
@@ -77,6 +79,8 @@ pub struct History {
     pub log: Mutex<Log>,
     /// The limits of each channel.
     pub keep: Keep,
+    /// Pauses expiry after the wall clock has jumped.
+    pub clock: Arc<Mutex<ClockMonitor>>,
     max_bytes: isize,
     /// Channels with a past of their own, which is dropped when there is too much.
     with_past: Mutex<Turns>,
@@ -104,6 +108,7 @@ impl History {
         History {
             log: Mutex::new(Log::new(limits.history_total_bytes - past_bytes)),
             keep: Keep { messages: limits.history_messages, bytes: limits.history_bytes },
+            clock: Arc::new(Mutex::new(ClockMonitor::new(Now::read()))),
             max_bytes: isize::try_from(past_bytes).unwrap_or(isize::MAX),
             with_past: Mutex::new(Turns::new(|channel| &channel.past_turn)),
             past_bytes: AtomicIsize::new(0),

@@ -14,9 +14,10 @@ pub struct Remembered {
     /// The newest record in the log.
     newest: Position,
     /// Records that are too old to be remembered, or nearly. The last mark is renewed after half as many messages as
-    /// are remembered, so all of those come after the first.
+    /// are remembered, or as many bytes, so all of those come after the first.
     marks: [Position; 3],
     marked_seq: u64,
+    bytes_since_mark: usize,
     /// Messages that are not in the log any more, or wait to be saved.
     past: Option<Arc<Past>>,
     /// Everything up to this number is in `past` or saved.
@@ -58,16 +59,19 @@ impl Remembered {
             let (seq, place) = (first_seq + n, first_place + n);
             let mut shared = publisher.received.and_then(|received| received.share(item.payload.raw()));
             let mut new = New::of(place, at_ms, publisher.name, item, shared.is_some());
-            if new.texts() + shared.as_ref().map_or(0, |shared| shared.bytes.len()) > keep.bytes {
+            let bytes = new.texts() + shared.as_ref().map_or(0, |shared| shared.bytes.len());
+            if bytes > keep.bytes {
                 (new, shared) = (New::missing(place, at_ms), None);
+            } else {
+                self.bytes_since_mark += bytes;
             }
             self.newest = log.append(self.newest, &new, shared);
             if first == Position::default() {
                 first = self.newest;
             }
-            if seq > self.marked_seq + keep.messages as u64 / 2 {
+            if seq > self.marked_seq + keep.messages as u64 / 2 || self.bytes_since_mark > keep.bytes {
                 self.marks = [self.marks[1], self.marks[2], self.newest];
-                self.marked_seq = seq;
+                (self.marked_seq, self.bytes_since_mark) = (seq, 0);
             }
         }
         first

@@ -38,13 +38,14 @@ columns! {
         INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload)
         SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
             $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[])
-        ON CONFLICT DO NOTHING RETURNING channel, place, server, seq, origin, bytes
+        ON CONFLICT DO NOTHING RETURNING channel, place, server, seq, origin, at_ms, bytes
     )
     UPDATE hubbub.channel SET last_seq = greatest(last_seq, new.seq), last_place = greatest(last_place, new.place),
-        write_behind_place = greatest(write_behind_place, new.write_behind),
+        write_behind_place = greatest(write_behind_place, new.write_behind), oldest_ms = least(oldest_ms, new.oldest),
         messages = channel.messages + new.messages, bytes = channel.bytes + new.bytes
     FROM (SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq, max(place) AS place, count(*) AS messages,
-        max(place) FILTER (WHERE server <> 0) AS write_behind, sum(bytes) AS bytes FROM added GROUP BY channel) AS new
+        max(place) FILTER (WHERE server <> 0) AS write_behind, min(at_ms) AS oldest,
+        sum(bytes) AS bytes FROM added GROUP BY channel) AS new
     WHERE channel.id = new.id"
 }
 

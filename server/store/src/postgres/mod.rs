@@ -19,7 +19,8 @@ mod watch;
 
 pub use address::Address;
 
-use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction, Watch};
+use crate::repository::retention::Cleaner;
+use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
 use connection::Connection;
 use reader::PostgresReader;
 use std::collections::HashMap;
@@ -36,6 +37,7 @@ pub struct Postgres {
     pid: i32,
     last_place: u64,
     origin: String,
+    cleaner: Cleaner,
 }
 
 /// A connection, and what is known of the database as long as it lasts.
@@ -76,7 +78,7 @@ impl Postgres {
             return Err(Error::new(Kind::InUse, message));
         };
         let session = Some(Session { connection, origins: HashMap::new() });
-        Ok(Postgres { address, session, server, pid, last_place, origin })
+        Ok(Postgres { address, session, server, pid, last_place, origin, cleaner: Cleaner::default() })
     }
 
     /// Like [`Postgres::open`], but fails with [`Kind::Damaged`] instead of creating the tables.
@@ -154,9 +156,13 @@ impl Database for Postgres {
         Ok(())
     }
 
-    fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error> {
-        let server = self.server;
-        clean::clean(&mut self.session()?.connection, server, now_ms, most as i64)
+    fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error> {
+        // After an error, the plan is dropped.
+        let (server, mut cleaner) = (self.server, std::mem::take(&mut self.cleaner));
+        cleaner.sweep = budget.or(cleaner.sweep);
+        let has_more = clean::clean(&mut self.session()?.connection, server, &mut cleaner, expiry, most)?;
+        self.cleaner = cleaner;
+        Ok(has_more)
     }
 
     fn finish(&mut self) -> Result<(), Error> {

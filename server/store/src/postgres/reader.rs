@@ -3,7 +3,8 @@
 use super::address::Address;
 use super::connection::Connection;
 use crate::page::{is_dense, Found, SCAN_FACTOR};
-use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam};
+use crate::repository::retention::is_live;
+use crate::{Channel, Error, Expiry, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -22,6 +23,7 @@ pub struct PostgresReader {
     address: Address,
     connection: RefCell<Option<Connection>>,
     failed: Cell<Option<Instant>>,
+    expiry: Expiry,
     server: i32,
 }
 
@@ -35,7 +37,13 @@ macro_rules! columns {
 
 impl PostgresReader {
     pub fn new(address: Address, server: i32) -> PostgresReader {
-        PostgresReader { address, connection: RefCell::new(None), failed: Cell::new(None), server }
+        PostgresReader {
+            address,
+            connection: RefCell::new(None),
+            failed: Cell::new(None),
+            expiry: Expiry::NEVER,
+            server,
+        }
     }
 
     fn rows(&self, text: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
@@ -62,9 +70,13 @@ impl PostgresReader {
         accept: &mut dyn FnMut(&str) -> bool,
         (most, bytes): (usize, usize),
     ) -> Result<Option<Page>, Error> {
-        let select = "SELECT channel, (SELECT name FROM hubbub.channel WHERE id = message.channel), place
-            FROM hubbub.message WHERE server <> 0 AND place > $1 ORDER BY place, server LIMIT $2";
-        let mut found = self.rows(select, &[&after, &((most * SCAN_FACTOR) as i64)])?;
+        let Expiry { now_ms, max_age_ms } = self.expiry;
+        let select = concat!(
+            "SELECT channel, (SELECT name FROM hubbub.channel WHERE id = message.channel AND ",
+            is_live!("$3", "$4"),
+            "), place FROM hubbub.message WHERE server <> 0 AND place > $1 ORDER BY place, server LIMIT $2"
+        );
+        let mut found = self.rows(select, &[&after, &((most * SCAN_FACTOR) as i64), &now_ms, &max_age_ms])?;
         let has_more = found.len() == most * SCAN_FACTOR;
         found.retain(|row| row.get::<_, Option<&str>>(1).is_some_and(&mut *accept));
         let place = |row: &Row| row.get::<_, i64>(2);
@@ -82,13 +94,15 @@ impl PostgresReader {
             columns!(),
             " FROM (
                 SELECT *, sum(bytes) OVER (ORDER BY place, server, channel) - bytes AS earlier FROM scanned
-                WHERE channel IN (SELECT unnest($1::bigint[]))
+                WHERE channel IN (SELECT unnest($1::bigint[])) AND (SELECT ",
+            is_live!("$5", "$6"),
+            " FROM hubbub.channel WHERE id = scanned.channel)
             ) AS message JOIN hubbub.origin ON origin.id = message.origin
             WHERE earlier <= $4 ORDER BY place, message.server"
         );
         let ids: Vec<i64> = names.keys().copied().collect();
         let mut page = Page::default();
-        for row in self.rows(select, &[&ids, &after, &last, &signed(bytes as u64)])? {
+        for row in self.rows(select, &[&ids, &after, &last, &signed(bytes as u64), &now_ms, &max_age_ms])? {
             let channel = page.add_channel(names[&row.get(0)]);
             if !self.push(&mut page, &row, channel, (most, bytes)) {
                 break;
@@ -120,14 +134,16 @@ impl PostgresReader {
             " FROM (
                 SELECT message.*, sum(message.bytes) OVER (ORDER BY place, server, id) - message.bytes AS earlier
                 FROM hubbub.channel CROSS JOIN LATERAL (SELECT * FROM hubbub.message
-                    WHERE message.channel = id AND place > $2 AND place <= write_behind_place AND server + 0 <> 0
-                    ORDER BY place, server LIMIT $3) AS message
+                    WHERE message.channel = id AND place > $2 AND place <= write_behind_place AND server + 0 <> 0 AND ",
+            is_live!("$6", "$7"),
+            " ORDER BY place, server LIMIT $3) AS message
                 WHERE id = ANY($1)
             ) AS message JOIN hubbub.origin ON origin.id = message.origin
             WHERE earlier <= $4 ORDER BY place, message.server LIMIT $5"
         );
         let limits = (signed(bytes as u64), signed(most as u64 + 1));
-        let rows = self.rows(select, &[&ids, &after, &part, &limits.0, &limits.1])?;
+        let Expiry { now_ms, max_age_ms } = self.expiry;
+        let rows = self.rows(select, &[&ids, &after, &part, &limits.0, &limits.1, &now_ms, &max_age_ms])?;
         let mut page = Page::default();
         let names: HashMap<i64, &str> = channels.iter().map(|row| (row.get(0), row.get(1))).collect();
         let mut known: HashMap<i64, (u32, i64)> = HashMap::new();
@@ -193,6 +209,14 @@ impl Reader for PostgresReader {
         })
     }
 
+    fn set_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
+    }
+
+    fn expiry(&self) -> Expiry {
+        self.expiry
+    }
+
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error> {
         let most = most.min(MAX_ROWS);
         let select = concat!(
@@ -200,15 +224,19 @@ impl Reader for PostgresReader {
             columns!(),
             " FROM (
                 SELECT message.*, sum(bytes) OVER (ORDER BY place DESC, server DESC) - bytes AS later FROM (
-                    SELECT * FROM hubbub.message WHERE channel = (SELECT id FROM hubbub.channel WHERE name = $1)
-                    AND place > $2 AND place < $3 ORDER BY place DESC, server DESC LIMIT $4
+                    SELECT message.* FROM hubbub.channel CROSS JOIN LATERAL (SELECT * FROM hubbub.message
+                        WHERE message.channel = id AND place > $2 AND place < $3 AND ",
+            is_live!("$6", "$7"),
+            " ORDER BY place DESC, server DESC LIMIT $4) AS message WHERE name = $1
                 ) AS message
             ) AS message JOIN hubbub.origin ON origin.id = message.origin
             WHERE later <= $5 ORDER BY place DESC, server DESC"
         );
         let (after, before) = (signed(range.after), signed(range.before));
         let limits = (signed(most as u64 + 1), signed(bytes as u64));
-        let rows = self.rows(select, &[&channel, &after, &before, &limits.0, &limits.1])?;
+        let Expiry { now_ms, max_age_ms } = self.expiry;
+        let rows =
+            self.rows(select, &[&channel, &after, &before, &limits.0, &limits.1, &now_ms, &max_age_ms])?;
         let mut page = Page::default();
         let name = page.add_channel(channel);
         for row in &rows {

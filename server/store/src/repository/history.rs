@@ -1,6 +1,7 @@
 //! Reads the history forwards: durable messages by their position, merged with the others.
 
-use crate::{Error, Page, Payload, Reader, Record, Sql};
+use super::retention::is_live;
+use crate::{Error, Expiry, Page, Payload, Reader, Record, Sql};
 use hubbub_shared::message_id::MessageId;
 
 /// A page scans at most this many times its number of messages.
@@ -32,14 +33,16 @@ pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
 /// Returns the first messages of a query, in the order of their ids. Continue at [`Page::resume_after`], even if the page is empty.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     let mut durable = Page::default();
+    // Live delivery, which reads only durable messages, does not depend on the retention.
+    let expiry = if query.after.is_some() { reader.expiry() } else { Expiry::NEVER };
     // Otherwise a later statement could see a commit that an earlier one has missed.
-    reader.snapshot(&mut |sql| read_durable(sql, query).map(|page| durable = page))?;
+    reader.snapshot(&mut |sql| read_durable(sql, query, expiry).map(|page| durable = page))?;
     let Some(after) = query.after else { return Ok(durable) };
     let others = reader.replay(after, query.names, &mut { query.accept }, query.most, query.bytes)?;
     Ok(Page::merge(durable, others))
 }
 
-fn read_durable(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Page, Error> {
+fn read_durable(sql: &mut dyn Sql, query: &Query<'_>, expiry: Expiry) -> Result<Page, Error> {
     let Query { position, names, accept, most, bytes, .. } = *query;
     let (limit, scans) = match names.filter(|names| names.len() <= MAX_INDEXED) {
         Some(names) => {
@@ -85,10 +88,13 @@ fn read_durable(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Page, Error> {
 
     let mut page = Page::default();
     if !positions.is_empty() {
-        let select = "SELECT (SELECT name FROM channel WHERE id = message.channel), place, seq,
-                (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload, headers, reply
-            FROM message WHERE server = 0 AND place = ANY($1) ORDER BY place";
-        for row in sql.query(select, &[&positions])? {
+        let select = concat!(
+            "SELECT (SELECT name FROM channel WHERE id = message.channel AND ",
+            is_live!("$2", "$3"),
+            "), place, seq, (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload, headers, reply
+            FROM message WHERE server = 0 AND place = ANY($1) ORDER BY place"
+        );
+        for row in sql.query(select, &[&positions, &expiry.now_ms, &expiry.max_age_ms])? {
             let Some(channel) = row.get::<Option<&str>>(0)?.filter(|name| accept(name)) else { continue };
             let payload = if row.get(6)? { Payload::Json(row.get(7)?) } else { Payload::Text(row.get(7)?) };
             let record = Record {

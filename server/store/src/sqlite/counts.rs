@@ -25,6 +25,8 @@ pub struct Counts {
     pub last_place: u64,
     /// The place of the last message whose server number is not 0.
     pub write_behind_place: u64,
+    /// A lower bound of the timestamps of its messages, if it has any. It is written at once.
+    pub oldest_ms: Option<i64>,
     /// The numbers as they are in the database.
     written: [u64; 7],
     /// Whether the numbers may have changed.
@@ -32,11 +34,6 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Those of a deleted channel whose messages are still there. Nobody writes them.
-    pub fn of_deleted(id: i64) -> Counts {
-        Counts { id, messages: 1, ..Counts::default() }
-    }
-
     fn numbers(&self) -> [u64; 7] {
         [
             self.last_seq,
@@ -150,8 +147,7 @@ impl Channels {
 fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
     let select =
         "SELECT id, last_seq, published, messages, bytes, last_place, write_behind_place, durable_seq, kept,
-        deleted_version
-        FROM channel WHERE name = ?1";
+        deleted_version, oldest_ms FROM channel WHERE name = ?1";
     let read = |row: &rusqlite::Row<'_>| {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
         let mut counts = Counts {
@@ -165,6 +161,7 @@ fn read(connection: &Connection, name: &str) -> Result<Option<Counts>> {
             durable_seq: number(7)?,
             is_durable: row.get(8)?,
             deleted_version: row.get(9)?,
+            oldest_ms: row.get(10)?,
             ..Counts::default()
         };
         counts.written = counts.numbers();

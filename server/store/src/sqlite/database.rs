@@ -1,15 +1,14 @@
 //! The one writer of the database: opens the file, begins transactions, and deletes what is too old.
 
-use super::counts::Counts;
 use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID, LATEST};
 use super::space::Purpose;
-use super::transaction::{delete_oldest, Memory};
+use super::transaction::Memory;
 use super::{SqliteReader, SqliteTransaction};
-use crate::{Adds, Database, Durability, Error, Kind, Reader, Transaction, Watch};
-use hubbub_shared::message_id::MessageId;
+use crate::repository::retention::Cleaner;
+use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Sql, Transaction, Watch};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
@@ -37,6 +36,7 @@ pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Sqlite {
     pub(super) connection: Connection,
     pub(super) memory: Memory,
+    cleaner: Cleaner,
     origin: String,
     durability: Durability,
     /// `None` for a database in memory.
@@ -139,7 +139,14 @@ impl Sqlite {
                 .map_err(|error| files.explain(error))?;
             if let Some((server, origin, last_place)) = found {
                 let memory = Memory::new(files, server, slot == 0, last_place);
-                return Ok(Sqlite { connection, memory, origin, durability: Durability::Disk, locks });
+                return Ok(Sqlite {
+                    connection,
+                    memory,
+                    cleaner: Cleaner::default(),
+                    origin,
+                    durability: Durability::Disk,
+                    locks,
+                });
             }
             connection.execute(insert, [slot]).map_err(|error| files.explain(error))?;
         }
@@ -239,54 +246,28 @@ impl Database for Sqlite {
         finished.map_err(|error| self.memory.files.explain(error))
     }
 
-    fn clean(&mut self, now_ms: i64, most: usize) -> Result<bool, Error> {
+    fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error> {
+        // After an error, the plan is dropped.
+        let mut cleaner = std::mem::take(&mut self.cleaner);
+        cleaner.sweep = budget.or(cleaner.sweep);
         let mut transaction = self.write(Durability::Soon, Purpose::Deletion)?;
-        let has_more = transaction.part(|transaction| clean(transaction, now_ms, most))?;
-        Box::new(transaction).commit()?;
-        Ok(has_more)
-    }
-}
 
-fn clean(transaction: &mut SqliteTransaction<'_>, now_ms: i64, most: usize) -> rusqlite::Result<bool> {
-    let SqliteTransaction { connection, memory, .. } = transaction;
-    let delete = "DELETE FROM once WHERE (channel, stem, number) IN
-                  (SELECT channel, stem, number FROM once WHERE at_ms < ?1 ORDER BY at_ms LIMIT ?2)";
-    let forgotten =
-        connection.prepare_cached(delete)?.execute([now_ms.saturating_sub(ONCE_MS), most as i64])?;
-    // Others do not have to know of deletions for ever.
-    let delete = "DELETE FROM channel WHERE deleted_ms < ?1 AND published = 0 AND last_place = 0 AND NOT stays AND messages = 0";
-    connection.prepare_cached(delete)?.execute([now_ms.saturating_sub(DELETED_MS)])?;
-    let mut budget = most - forgotten;
-    if budget == 0 {
-        return Ok(true);
-    }
-    let mut deleted = connection.prepare_cached("SELECT id FROM channel WHERE name IS NULL LIMIT 1")?;
-    while let Some(id) = deleted.query_row([], |row| row.get(0)).optional()? {
-        if !delete_oldest(connection, &mut Counts::of_deleted(id), &mut budget, |_, _| true)? {
-            return Ok(true);
+        let delete = "DELETE FROM once WHERE (channel, stem, number) IN
+            (SELECT channel, stem, number FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2)";
+        let keys = transaction.execute(delete, &[&(expiry.now_ms - ONCE_MS), &most])?;
+        if budget.is_some() {
+            // Others do not have to know of deletions for ever.
+            let delete =
+                "DELETE FROM channel WHERE deleted_ms < $1 AND published = 0 AND last_place = 0 AND NOT stays AND messages = 0";
+            transaction.execute(delete, &[&(expiry.now_ms - DELETED_MS)])?;
         }
-        connection.prepare_cached("DELETE FROM channel WHERE id = ?1")?.execute([id])?;
+        transaction.memory.channels.clear();
+        let has_more = cleaner.clean(&mut transaction, expiry, most)?;
+
+        Box::new(transaction).commit()?;
+        self.cleaner = cleaner;
+        Ok(has_more || keys == most as u64)
     }
-    let mut kept = connection.prepare_cached(
-        "SELECT id, name, keep_ms, keep_bytes FROM channel WHERE kept AND id > ?1 ORDER BY id",
-    )?;
-    let mut rows = kept.query([memory.cleaned])?;
-    while let Some(row) = rows.next()? {
-        let name = row.get_ref(1)?.as_str()?;
-        let (ms, bytes): (Option<i64>, Option<i64>) = (row.get(2)?, row.get(3)?);
-        let oldest = ms.map_or(0, |ms| MessageId::place_at(now_ms.saturating_sub(ms)));
-        let bytes = bytes.map_or(u64::MAX, |bytes| bytes as u64);
-        let Some(counts) = memory.channels.find(connection, name)? else { continue };
-        let is_over = |counts: &Counts, place| place < oldest || counts.bytes > bytes;
-        if !delete_oldest(connection, counts, &mut budget, is_over)? {
-            return Ok(true);
-        }
-        memory.cleaned = row.get(0)?;
-        // Looking at a channel costs about as much as deleting a message.
-        budget = budget.saturating_sub(1);
-    }
-    memory.cleaned = 0;
-    Ok(false)
 }
 
 /// Opens the file, creates or upgrades its tables, and looks for damage.

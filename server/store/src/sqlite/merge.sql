@@ -49,7 +49,7 @@ UPDATE main.channel SET (messages, bytes, last_place) = (
     SELECT count(*), ifnull(sum({BYTES}), 0), max(ifnull(max(place), 0), channel.last_place)
     FROM main.message WHERE message.channel = channel.id
 ) WHERE name IN (SELECT name FROM source.channel);
-UPDATE main.channel SET write_behind_place = last_place WHERE name IN (SELECT name FROM source.channel);
+UPDATE main.channel SET write_behind_place = last_place, oldest_ms = 0 WHERE name IN (SELECT name FROM source.channel);
 
 -- Everything else goes to the staging tables, from which the server imports it.
 INSERT OR IGNORE INTO main.legacy_schedule SELECT * FROM source.legacy_schedule;

@@ -5,7 +5,7 @@ use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use super::replay::{Keys, Search};
 use crate::page::Found;
-use crate::{Channel, Error, Keep, Kind, Page, Range, Reader, Sql, ToParam};
+use crate::{Channel, Error, Expiry, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,6 +18,7 @@ pub struct SqliteReader {
     files: Files,
     /// The number of the server that reads, if it is one.
     server: Option<u16>,
+    expiry: Expiry,
 }
 
 impl SqliteReader {
@@ -40,7 +41,7 @@ impl SqliteReader {
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "mmap_size", 0)?;
         connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
-        Ok(SqliteReader { connection, files, server })
+        Ok(SqliteReader { connection, files, server, expiry: Expiry::NEVER })
     }
 
     /// Does something with one moment of the database.
@@ -101,18 +102,29 @@ impl Reader for SqliteReader {
         result.and(self.execute("ROLLBACK", &[]).map(drop))
     }
 
+    fn set_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
+    }
+
+    fn expiry(&self) -> Expiry {
+        self.expiry
+    }
+
     fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error> {
         self.read(|connection| {
             let mut page = Page::default();
-            let select = "SELECT id FROM channel WHERE name = ?1";
-            let id = connection.prepare_cached(select)?.query_row([channel], |row| row.get::<_, i64>(0));
-            let Some(id) = id.optional()? else { return Ok(page) };
+            let select = "SELECT id, ?2 - CASE WHEN kept THEN keep_ms ELSE ?3 END FROM channel WHERE name = ?1";
+            let params = (channel, self.expiry.now_ms, self.expiry.max_age_ms);
+            let found = connection.prepare_cached(select)?.query_row(params, |row| Ok((row.get(0)?, row.get(1)?)));
+            let Some((id, cutoff_ms)): Option<(i64, Option<i64>)> = found.optional()? else { return Ok(page) };
+
             let name = page.add_channel(channel);
             let select = format!(
-                "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place > ?2 AND place < ?3 ORDER BY place DESC, server DESC"
+                "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place > ?2 AND place < ?3 AND at_ms >= ?4
+                ORDER BY place DESC, server DESC"
             );
             let mut select = connection.prepare_cached(&select)?;
-            let mut rows = select.query([id, signed(range.after), signed(range.before)])?;
+            let mut rows = select.query([id, signed(range.after), signed(range.before), cutoff_ms.unwrap_or(i64::MIN)])?;
             while let Some(row) = rows.next()? {
                 if !self.push(&mut page, row, name, (most, bytes))? {
                     break;
@@ -139,7 +151,7 @@ impl Reader for SqliteReader {
         bytes: usize,
     ) -> Result<Page, Error> {
         self.read(|connection| {
-            let search = Search { connection, after: signed(after), most };
+            let search = Search { connection, after: signed(after), most, expiry: self.expiry };
             let Keys { keys, has_more } = match names {
                 Some(names) => search.named(names)?,
                 None => search.matching(accept)?,

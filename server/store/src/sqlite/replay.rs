@@ -1,6 +1,8 @@
 //! Finds the messages of a page of [`crate::Reader::replay`], without reading their payloads.
 
 use crate::page::{is_dense, SCAN_FACTOR};
+use crate::repository::retention::is_live;
+use crate::Expiry;
 use rusqlite::{Connection, OptionalExtension, Result};
 use std::collections::BinaryHeap;
 use std::rc::Rc;
@@ -31,6 +33,7 @@ pub(super) struct Search<'a> {
     pub connection: &'a Connection,
     pub after: i64,
     pub most: usize,
+    pub expiry: Expiry,
 }
 
 impl Search<'_> {
@@ -65,11 +68,14 @@ impl Search<'_> {
 
     /// Scans a bounded part of the index of places. Returns `None` if too few of its messages are accepted.
     fn by_place(&self, accept: &mut dyn FnMut(&str) -> bool) -> Result<Option<Keys>> {
-        let mut select = self.connection.prepare_cached(
-            "SELECT place, server, message.rowid, name FROM message LEFT JOIN channel ON channel.id = message.channel
+        let mut select = self.connection.prepare_cached(concat!(
+            "SELECT place, server, message.rowid, CASE WHEN ",
+            is_live!("?2", "?3"),
+            " THEN name END FROM message LEFT JOIN channel ON channel.id = message.channel
             WHERE server <> 0 AND place > ?1 ORDER BY place, server",
-        )?;
-        let (mut rows, mut keys) = (select.query([self.after])?, Vec::new());
+        ))?;
+        let mut rows = select.query([self.after, self.expiry.now_ms, self.expiry.max_age_ms])?;
+        let mut keys = Vec::new();
         for _ in 0..self.most.saturating_mul(SCAN_FACTOR) {
             let Some(row) = rows.next()? else { return Ok(Some(Keys { keys, has_more: false })) };
             if let Some(name) = row.get_ref(3)?.as_str_or_null()?.filter(|name| accept(name)) {
@@ -87,13 +93,15 @@ impl Search<'_> {
     /// Reads the index of each channel, and selects the first keys of all with a bounded max-heap.
     fn by_channel(&self, channels: &[(i64, Rc<str>)]) -> Result<Keys> {
         // The unary plus keeps the planner from choosing the index of places.
-        let mut select = self.connection.prepare_cached(
+        let mut select = self.connection.prepare_cached(concat!(
             "SELECT place, server, message.rowid FROM channel JOIN message ON message.channel = channel.id
-            WHERE channel.id = ?1 AND place > ?2 AND place <= write_behind_place AND +server <> 0 ORDER BY place, server",
-        )?;
+            WHERE channel.id = ?1 AND place > ?2 AND place <= write_behind_place AND +server <> 0 AND ",
+            is_live!("?3", "?4"),
+            " ORDER BY place, server",
+        ))?;
         let (mut first, mut has_more) = (BinaryHeap::new(), false);
         for (id, name) in channels {
-            let mut rows = select.query([*id, self.after])?;
+            let mut rows = select.query([*id, self.after, self.expiry.now_ms, self.expiry.max_age_ms])?;
             while let Some(row) = rows.next()? {
                 let key = Key::read(row, name.clone())?;
                 if first.len() == self.most {

@@ -12,7 +12,7 @@ use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as
 use std::ops::Range;
 
 /// Messages that are deleted at a time when a channel has too many. The rest goes when it is trimmed again.
-const MAX_TRIMMED: usize = 10_000;
+const MAX_TRIMMED: usize = 25_000;
 
 /// What the writer remembers between transactions.
 #[derive(Debug)]
@@ -29,8 +29,6 @@ pub(crate) struct Memory {
     /// The origin that was used last.
     origin: Option<(Box<str>, i64)>,
     pub last_place: u64,
-    /// Where `clean` continues: after this channel.
-    pub cleaned: i64,
     /// Whether the disk has failed: see `Database::prepare`.
     pub has_failed: bool,
 }
@@ -46,7 +44,6 @@ impl Memory {
             data_version: 0,
             origin: None,
             last_place,
-            cleaned: 0,
             has_failed: false,
         }
     }
@@ -167,6 +164,11 @@ impl<'a> SqliteTransaction<'a> {
             counts.last_place = counts.last_place.max(record.place);
             if server != 0 {
                 counts.write_behind_place = counts.write_behind_place.max(record.place);
+            }
+            if counts.oldest_ms.is_none_or(|oldest_ms| record.at_ms < oldest_ms) {
+                counts.oldest_ms = Some(record.at_ms);
+                let update = "UPDATE channel SET oldest_ms = ?2 WHERE id = ?1";
+                this.connection.prepare_cached(update)?.execute([counts.id, record.at_ms])?;
             }
             counts.messages += 1;
             counts.bytes += record.bytes();
@@ -300,8 +302,7 @@ impl Transaction for SqliteTransaction<'_> {
             {
                 return Ok(());
             }
-            let is_over = |counts: &Counts, _| counts.messages > messages || counts.bytes > bytes;
-            delete_oldest(this.connection, counts, &mut MAX_TRIMMED.clone(), is_over).map(drop)
+            delete_oldest(this.connection, counts, messages, bytes)
         })
     }
 
@@ -454,47 +455,30 @@ pub(crate) const BYTES: &str =
     "octet_length(payload) + octet_length(sender) + ifnull(octet_length(headers), 0)
     + ifnull(octet_length(reply), 0)";
 
-/// Deleting so many bytes takes as long as deleting a short message. A guess: four pages that are read.
-const LARGE: usize = 16 << 10;
-
-/// Deletes the oldest messages of a channel while `is_over` says so of the counts and the next place. Each takes 1 from
-/// `budget`, and a large one more. Returns false if that was used up before the end.
-pub(crate) fn delete_oldest(
-    connection: &Connection,
-    counts: &mut Counts,
-    budget: &mut usize,
-    mut is_over: impl FnMut(&Counts, u64) -> bool,
-) -> Done<bool> {
-    if counts.messages == 0 {
-        return Ok(true);
-    }
-    let (mut is_done, mut last) = (false, None);
+/// Deletes the oldest messages of a channel until it has at most `messages` of together `bytes`.
+fn delete_oldest(connection: &Connection, counts: &mut Counts, messages: u64, bytes: u64) -> Done<()> {
     let select =
-        format!("SELECT place, {BYTES}, server FROM message WHERE channel = ?1 ORDER BY place, server");
+        format!("SELECT place, server, {BYTES} FROM message WHERE channel = ?1 ORDER BY place, server");
     let mut select = connection.prepare_cached(&select)?;
-    let mut rows = select.query([counts.id])?;
-    while *budget > 0 {
-        let Some(row) = rows.next()? else {
-            // Or somebody has deleted some by hand.
-            (counts.messages, counts.bytes) = (0, 0);
-            is_done = true;
-            break;
-        };
-        let place: i64 = row.get(0)?;
-        if !is_over(counts, place as u64) {
-            is_done = true;
+    let (mut rows, mut last) = (select.query([counts.id])?, None);
+    for _ in 0..MAX_TRIMMED {
+        if counts.messages <= messages && counts.bytes <= bytes {
             break;
         }
-        let bytes = row.get::<_, i64>(1)? as u64;
+        let Some(row) = rows.next()? else {
+            // Somebody has deleted some by hand.
+            (counts.messages, counts.bytes) = (0, 0);
+            break;
+        };
         counts.messages = counts.messages.saturating_sub(1);
-        counts.bytes = counts.bytes.saturating_sub(bytes);
-        *budget = budget.saturating_sub(1 + bytes as usize / LARGE);
-        last = Some((place, row.get::<_, i64>(2)?));
+        counts.bytes = counts.bytes.saturating_sub(row.get::<_, i64>(2)? as u64);
+        last = Some([counts.id, row.get(0)?, row.get(1)?]);
     }
     drop(rows);
-    if let Some((place, server)) = last {
+
+    if let Some(last) = last {
         let delete = "DELETE FROM message WHERE channel = ?1 AND (place, server) <= (?2, ?3)";
-        connection.prepare_cached(delete)?.execute([counts.id, place, server])?;
+        connection.prepare_cached(delete)?.execute(last)?;
     }
-    Ok(is_done)
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Detects jumps of the wall clock, which must not expire data.
 
-use hubbub_hub::Now;
+use crate::time::Now;
 use std::time::{Duration, Instant};
 
 /// A larger difference between the wall clock and the monotonic clock is a jump. NTP slews by far less.
@@ -29,14 +29,6 @@ impl ClockMonitor {
             self.paused_until = Some(now.instant + PAUSE);
         }
         self.paused_until.is_none_or(|until| until <= now.instant)
-    }
-}
-
-#[cfg(test)]
-impl super::Store {
-    /// Pauses expiry, as if the wall clock had jumped.
-    pub fn simulate_clock_jump(&self) {
-        self.clock.lock().paused_until = Some(Instant::now() + PAUSE);
     }
 }
 

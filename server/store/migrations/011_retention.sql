@@ -1,0 +1,21 @@
+-- Expiry by timestamp, without visiting the channels that have nothing to expire. See src/repository/retention.rs.
+
+-- A lower bound of the timestamps of a channel's messages. NULL if it has none.
+ALTER TABLE channel ADD COLUMN oldest_ms BIGINT;
+UPDATE channel SET oldest_ms = 0 WHERE messages > 0;
+CREATE INDEX channel_oldest ON channel (oldest_ms) WHERE NOT kept;
+CREATE INDEX channel_expiry ON channel ((oldest_ms + keep_ms)) WHERE kept;
+
+-- The messages whose place does not show their timestamp, because some clock was wrong. Usually there are none.
+CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (place >> 13)) > 2000;
+
+-- Earlier releases had no age limit and no disk budget, and the new defaults must not delete what they have stored.
+INSERT INTO access (key, at_ms, entry)
+SELECT 'policy/history-age', 0, '3155760000' WHERE EXISTS (SELECT 1 FROM channel WHERE NOT kept AND messages > 0)
+ON CONFLICT DO NOTHING;
+INSERT INTO access (key, at_ms, entry)
+SELECT 'policy/history-disk-bytes', 0, CAST(2 * sum(bytes + 100 * messages) AS TEXT) FROM channel WHERE NOT kept
+HAVING sum(messages) > 0 ON CONFLICT DO NOTHING;
+
+-- only sqlite
+DROP INDEX channel_kept;

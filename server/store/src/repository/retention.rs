@@ -1,0 +1,287 @@
+//! Deletes stored messages: expired ones, those beyond a byte limit or the disk budget, and those of deleted channels.
+//!
+//! Expiry finds its channels in the indexes of `oldest_ms`. A message's place is normally within [`MAX_SKEW_MS`] of its
+//! timestamp, so the expired messages of a channel are its first ones. The exceptions are in the index `message_skewed`.
+
+use crate::{Error, Row, Sql};
+use hubbub_shared::message_id::MessageId;
+use std::collections::{HashMap, VecDeque};
+
+/// The constant in the condition of `message_skewed`.
+const MAX_SKEW_MS: i64 = 2_000;
+/// Non-durable history expires in this many steps per retention period, hourly for 30 days. Deleting from all channels at
+/// once writes far fewer pages.
+const EXPIRY_STEPS: i64 = 720;
+/// The bytes that a message counts towards the disk budget besides its own: its other columns and index entries. Measured.
+const ROW_BYTES: i64 = 100;
+/// Channels in one transaction. A guess: their publishers wait for it.
+const MAX_CHANNELS: usize = 100;
+/// Channels that one sweep selects.
+const MAX_SWEPT: usize = 10_000;
+/// Deleting this many bytes costs as much as deleting a short message: one page.
+const PAGE_BYTES: i64 = 4_096;
+
+/// Decides which messages have expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Expiry {
+    /// The time, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    /// The retention period of non-durable channels, in milliseconds. A durable channel has its own.
+    pub max_age_ms: i64,
+}
+
+impl Expiry {
+    /// Expires nothing.
+    pub const NEVER: Expiry = Expiry { now_ms: 0, max_age_ms: i64::MAX };
+}
+
+/// The SQL condition that a message of the table `channel` has not expired, given the parameters for an [`Expiry`].
+macro_rules! is_live {
+    ($now_ms:literal, $max_age_ms:literal) => {
+        concat!(
+            "coalesce(at_ms >= ",
+            $now_ms,
+            " - CASE WHEN kept THEN keep_ms ELSE ",
+            $max_age_ms,
+            " END, true)"
+        )
+    };
+}
+pub(crate) use is_live;
+
+/// The deletions that one server has planned.
+#[derive(Debug, Default)]
+pub(crate) struct Cleaner {
+    /// The disk budget in bytes, if a sweep is pending.
+    pub sweep: Option<u64>,
+    /// The channels that the last sweep has found too large. Non-durable ones are ordered by size, the largest first.
+    oversized: VecDeque<i64>,
+    /// The size to which non-durable channels shrink, until `excess` bytes are freed.
+    level: i64,
+    excess: i64,
+}
+
+impl Cleaner {
+    /// Deletes about `most` messages, or fewer large ones. Returns whether there is more to do.
+    pub fn clean(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
+        let is_idle = self.oversized.is_empty();
+        if let Some(budget) = self.sweep.take_if(|_| is_idle) {
+            self.plan(sql, budget)?;
+        }
+
+        let step_ms = (expiry.max_age_ms / EXPIRY_STEPS).max(1);
+        let default_cutoff = expiry.now_ms.saturating_sub(expiry.max_age_ms) / step_ms * step_ms;
+        let due = "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
+            UNION ALL SELECT id FROM (
+                SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1 ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
+            UNION ALL SELECT id FROM (
+                SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2 ORDER BY oldest_ms LIMIT $3) AS others";
+        let mut ids: Vec<i64> = self.oversized.iter().copied().take(MAX_CHANNELS).collect();
+        for row in sql.query(due, &[&expiry.now_ms, &default_cutoff, &(MAX_CHANNELS - ids.len())])? {
+            ids.push(row.get(0)?);
+        }
+        ids.truncate(MAX_CHANNELS);
+        if ids.is_empty() {
+            return Ok(false);
+        }
+
+        let lock =
+            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM channel
+            WHERE id = ANY($1) ORDER BY id FOR UPDATE";
+        let mut channels = HashMap::new();
+        for row in sql.query(lock, &[&ids])? {
+            channels.insert(row.get::<i64>(0)?, Channel::decode(&row, expiry.now_ms, default_cutoff)?);
+        }
+
+        let mut deleter = Deleter { sql, work: most };
+        for id in &ids {
+            if let Some(channel) = channels.remove(id) {
+                if !self.clean_channel(&mut deleter, channel)? {
+                    return Ok(true);
+                }
+            }
+            self.oversized.pop_front();
+        }
+        Ok(ids.len() == MAX_CHANNELS || self.sweep.is_some())
+    }
+
+    /// Scans all channels for those that are too large.
+    fn plan(&mut self, sql: &mut dyn Sql, budget: u64) -> Result<(), Error> {
+        let durable = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
+        self.oversized =
+            sql.query(durable, &[&MAX_SWEPT])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+
+        let total = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
+            WHERE NOT kept AND name IS NOT NULL";
+        self.excess = sql.query_one(total, &[&ROW_BYTES])?.get::<u64>(0)?.saturating_sub(budget) as i64;
+        if self.excess == 0 {
+            return Ok(());
+        }
+
+        // Water-filling: lower the level from one channel's size to the next, until enough is above it.
+        let largest = "SELECT id, bytes + $1 * messages AS size FROM channel
+            WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
+        let mut sum = 0;
+        self.level = 0;
+        for (count, row) in (1..).zip(sql.query(largest, &[&ROW_BYTES, &MAX_SWEPT])?) {
+            let size: i64 = row.get(1)?;
+            if size <= self.level {
+                break;
+            }
+            self.oversized.push_back(row.get(0)?);
+            sum += size;
+            self.level = (sum - self.excess).max(0) / count;
+        }
+        // The selected channels may not be enough.
+        self.sweep = (sum < self.excess && sum > 0).then_some(budget);
+        Ok(())
+    }
+
+    /// Returns false if the work was used up before the end.
+    fn clean_channel(&mut self, deleter: &mut Deleter<'_>, mut channel: Channel) -> Result<bool, Error> {
+        if channel.is_deleted {
+            let is_done = deleter.expire(&mut channel, i64::MAX)?;
+            if is_done {
+                deleter.sql.execute("DELETE FROM channel WHERE id = $1", &[&channel.id])?;
+            }
+            return Ok(is_done);
+        }
+
+        let mut is_done = true;
+        if let Some(cutoff_ms) =
+            channel.cutoff_ms.filter(|cutoff| channel.oldest_ms.is_some_and(|ms| ms < *cutoff))
+        {
+            is_done = deleter.expire(&mut channel, cutoff_ms)?;
+            if is_done {
+                channel.oldest_ms = oldest_ms(deleter.sql, channel.id, cutoff_ms)?;
+            }
+        }
+        if channel.is_durable {
+            let max_bytes = channel.max_bytes.unwrap_or(i64::MAX);
+            is_done &= deleter.shrink(&mut channel, 0, max_bytes)?;
+        } else if !self.oversized.is_empty() && self.excess > 0 {
+            let size = channel.size(ROW_BYTES);
+            is_done &= deleter.shrink(&mut channel, ROW_BYTES, self.level.max(size - self.excess))?;
+            self.excess -= size - channel.size(ROW_BYTES);
+        }
+
+        let update = "UPDATE channel SET messages = $2, bytes = $3, oldest_ms = $4 WHERE id = $1";
+        deleter.sql.execute(update, &[&channel.id, &channel.messages, &channel.bytes, &channel.oldest_ms])?;
+        Ok(is_done)
+    }
+}
+
+/// The locked row of a channel.
+struct Channel {
+    id: i64,
+    is_deleted: bool,
+    is_durable: bool,
+    /// Messages with an earlier timestamp have expired.
+    cutoff_ms: Option<i64>,
+    max_bytes: Option<i64>,
+    messages: i64,
+    bytes: i64,
+    oldest_ms: Option<i64>,
+}
+
+impl Channel {
+    fn decode(row: &Row, now_ms: i64, default_cutoff_ms: i64) -> Result<Channel, Error> {
+        let (is_durable, keep_ms): (bool, Option<i64>) = (row.get(2)?, row.get(3)?);
+        Ok(Channel {
+            id: row.get(0)?,
+            is_deleted: row.get(1)?,
+            is_durable,
+            cutoff_ms: if is_durable { keep_ms.map(|ms| now_ms - ms) } else { Some(default_cutoff_ms) },
+            max_bytes: row.get(4)?,
+            messages: row.get(5)?,
+            bytes: row.get(6)?,
+            oldest_ms: row.get(7)?,
+        })
+    }
+
+    /// Returns its bytes, with `overhead` for each message.
+    fn size(&self, overhead: i64) -> i64 {
+        self.bytes + overhead * self.messages
+    }
+}
+
+/// Deletes messages until its work is used up. Its methods return false if that happened before their end.
+struct Deleter<'a> {
+    sql: &'a mut dyn Sql,
+    /// How many more short messages it may delete.
+    work: usize,
+}
+
+/// Selects the first `$4` messages of a channel that precede a place and a timestamp.
+const FIRST: &str =
+    "SELECT place, message.bytes FROM message WHERE channel = $1 AND place < $2 AND at_ms < $3 ORDER BY place LIMIT $4";
+
+impl Deleter<'_> {
+    /// Deletes the messages with a timestamp before `cutoff_ms`.
+    fn expire(&mut self, channel: &mut Channel, cutoff_ms: i64) -> Result<bool, Error> {
+        let skewed = "SELECT place, message.bytes FROM message
+            WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000 AND at_ms < $2 ORDER BY at_ms LIMIT $3";
+        let before = MessageId::place_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
+
+        let first = self.sql.query(FIRST, &[&channel.id, &before, &cutoff_ms, &self.work])?;
+        self.delete(channel, &first, cutoff_ms)?;
+        let others = self.sql.query(skewed, &[&channel.id, &cutoff_ms, &self.work])?;
+        self.delete(channel, &others, cutoff_ms)?;
+        Ok(self.work > 0)
+    }
+
+    /// Deletes the first messages until the channel's size, with `overhead` for each message, is at most `max`.
+    fn shrink(&mut self, channel: &mut Channel, overhead: i64, max: i64) -> Result<bool, Error> {
+        while channel.size(overhead) > max && self.work > 0 {
+            let mut excess = channel.size(overhead) - max;
+            let average = (channel.size(overhead) / channel.messages.max(1)).max(1);
+            let limit = self.work.min((excess / average) as usize + 1);
+            let mut first = self.sql.query(FIRST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
+            if first.is_empty() {
+                // Somebody has deleted rows by hand.
+                (channel.messages, channel.bytes) = (0, 0);
+            }
+
+            let mut count = 0;
+            while count < first.len() && excess > 0 {
+                excess -= first[count].get::<i64>(1)? + overhead;
+                count += 1;
+            }
+            first.truncate(count);
+            self.delete(channel, &first, i64::MAX)?;
+        }
+        Ok(channel.size(overhead) <= max)
+    }
+
+    /// Deletes the messages in `rows`, which have their places and bytes, as far as the work lasts.
+    fn delete(&mut self, channel: &mut Channel, rows: &[Row], cutoff_ms: i64) -> Result<(), Error> {
+        let mut places: Vec<i64> = Vec::new();
+        for row in rows {
+            if self.work > 0 {
+                places.push(row.get(0)?);
+                self.work = self.work.saturating_sub(1 + (row.get::<i64>(1)? / PAGE_BYTES) as usize);
+            }
+        }
+        if places.is_empty() {
+            return Ok(());
+        }
+
+        // Several servers may have used a place.
+        let delete = "DELETE FROM message WHERE channel = $1 AND place = ANY($2) AND at_ms < $3 RETURNING message.bytes";
+        for row in self.sql.query(delete, &[&channel.id, &places, &cutoff_ms])? {
+            channel.messages = (channel.messages - 1).max(0);
+            channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
+        }
+        Ok(())
+    }
+}
+
+/// Returns a lower bound of the timestamps in a channel that has none before `cutoff_ms`, or `None` if it is empty.
+fn oldest_ms(sql: &mut dyn Sql, channel: i64, cutoff_ms: i64) -> Result<Option<i64>, Error> {
+    let select =
+        "SELECT (SELECT place >> 13 FROM message WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),
+        (SELECT min(at_ms) FROM message WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000)";
+    let row = sql.query_one(select, &[&channel, &MessageId::place_at(cutoff_ms - MAX_SKEW_MS)])?;
+    let by_place = row.get::<Option<i64>>(0)?.map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
+    Ok([by_place, row.get(1)?].into_iter().flatten().min())
+}
