@@ -10,8 +10,14 @@ use hubbub_store::{Adds, Database, Durability, Error, Expiry, Kind, Record, Tran
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How old a message is when it is saved, if the disk keeps up. A crash loses no more.
-const EVERY: Duration = Duration::from_millis(200);
+/// How old a message is when it is saved, if the disk keeps up. A crash loses no more. Each commit writes some pages however
+/// little it has, so this bounds what a trickle of messages costs.
+const EVERY: Duration = Duration::from_secs(2);
+/// After a quiet time, this many saves follow each other at the shorter interval.
+const BURST: u32 = 3;
+const BURST_EVERY: Duration = Duration::from_millis(200);
+/// Up to this many changed channels are a trickle, whose messages the database may stage. A guess.
+const MAX_STAGED: usize = 256;
 /// How long it saves without a pause.
 const AT_A_TIME: Duration = Duration::from_millis(20);
 /// How many times as long the pause is, by the messages per second that are published. A quiet server catches up quickly, a busy
@@ -49,6 +55,8 @@ pub struct Saver {
     pub problem: Option<Kind>,
     /// When to save again, at the earliest.
     next_save: Instant,
+    /// When the saves so far would have ended at one per [`EVERY`] (the generic cell rate algorithm).
+    paced_until: Instant,
     /// When it last saved, and how many messages had been published by then.
     last_save: (Instant, u64),
     /// When it may scan the sizes of all channels again.
@@ -70,6 +78,7 @@ impl Saver {
             results,
             problem: None,
             next_save: Instant::now(),
+            paced_until: Instant::now(),
             last_save: (Instant::now(), 0),
             next_sweep: Instant::now(),
             unswept: Some(0),
@@ -82,7 +91,7 @@ impl Saver {
     pub fn save(&mut self) -> NextSave {
         // First, because saving fails until this has made room on a full disk.
         self.clean();
-        if self.next_save <= Instant::now() {
+        if self.next_save <= Instant::now() && self.hub.channels.history.changed() > 0 {
             self.save_some();
         }
         self.sync();
@@ -111,7 +120,10 @@ impl Saver {
         self.next_save = match is_done {
             Err(_) => now + AFTER_ERROR,
             Ok(false) => now + pause,
-            Ok(true) => now + pause.max(EVERY),
+            Ok(true) => {
+                self.paced_until = self.paced_until.max(now) + EVERY;
+                now + pause.max(BURST_EVERY).max((self.paced_until - now).saturating_sub(EVERY * (BURST - 1)))
+            }
         };
     }
 
@@ -169,6 +181,7 @@ impl Saver {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
         let mut left = history.changed();
+        let is_trickle = left <= MAX_STAGED;
         while left > 0 {
             let (mut channels, mut messages) = (Vec::new(), 0);
             while left > 0 && messages < MAX_MESSAGES {
@@ -178,7 +191,7 @@ impl Saver {
                 messages += 1 + unsaved.new.as_deref().map_or(0, Past::len);
                 channels.push((channel, unsaved));
             }
-            let saved = self.write(&channels);
+            let saved = self.write(&channels, is_trickle);
             for (channel, unsaved) in &channels {
                 match &saved {
                     Ok(()) => history.saved(channel, unsaved.new.as_deref().map_or(0, Past::last_seq)),
@@ -196,13 +209,15 @@ impl Saver {
         Ok(true)
     }
 
-    fn write(&mut self, channels: &[(Arc<Channel>, Unsaved)]) -> Result<(), Error> {
+    fn write(&mut self, channels: &[(Arc<Channel>, Unsaved)], is_trickle: bool) -> Result<(), Error> {
         let hub = self.hub.clone();
         let name = |(channel, _): &(Arc<Channel>, Unsaved)| channel.name.to_string();
         let add = |channel| Adds { channel, keys: Vec::new() };
         let adds: Vec<Adds> = channels.iter().map(name).map(add).collect();
         self.transact(Durability::Soon, &adds, |transaction| {
-            channels.iter().try_for_each(|(channel, unsaved)| save(transaction, channel, unsaved, &hub))
+            channels
+                .iter()
+                .try_for_each(|(channel, unsaved)| save(transaction, channel, unsaved, is_trickle, &hub))
         })?;
         let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.new.as_deref());
         *self.unswept.get_or_insert(0) += saved.map(Past::memory).sum::<usize>();
@@ -274,6 +289,7 @@ fn save(
     transaction: &mut dyn Transaction,
     channel: &Channel,
     unsaved: &Unsaved,
+    is_trickle: bool,
     hub: &Hub,
 ) -> Result<(), Error> {
     let (name, keep) = (&*channel.name, hub.channels.history.keep);
@@ -285,14 +301,25 @@ fn save(
         // There was no room for it in memory. If it is back, it goes on with what it had.
         return if hub.channels.find(name).is_none() { transaction.forget_channel(name) } else { Ok(()) };
     }
+
+    let new = unsaved.new.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();
+    let records: Vec<_> = new.iter().map(|(seq, record)| as_stored(*seq, &hub.origin, record)).collect();
+    let limits = (keep.messages as u64, keep.bytes as u64);
+    let is_complete = records.last().is_some_and(|last| last.seq == unsaved.last_seq);
+    if is_trickle
+        && is_complete
+        && !channel.is_durable()
+        && transaction.stage(name, &records, unsaved.messages, limits)?
+    {
+        return Ok(());
+    }
+
     transaction.count(name, unsaved.last_seq, unsaved.messages, channel.created_ms)?;
-    for (seq, record) in unsaved.new.iter().flat_map(|new| new.iter()) {
-        transaction.save(name, &as_stored(seq, &hub.origin, &record))?;
+    records.iter().try_for_each(|record| transaction.save(name, record))?;
+    if channel.is_durable() {
+        return Ok(());
     }
-    match channel.is_durable() {
-        true => Ok(()),
-        false => transaction.trim(name, keep.messages as u64, keep.bytes as u64),
-    }
+    transaction.trim(name, limits.0, limits.1)
 }
 
 /// A message, as the database has it.

@@ -18,6 +18,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/009_channels.sql"),
     include_str!("../migrations/010_replay.sql"),
     include_str!("../migrations/011_retention.sql"),
+    include_str!("../migrations/012_staging.sql"),
     // Append here.
 ];
 

@@ -92,6 +92,17 @@ pub trait Transaction: Sql {
     fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
     /// Adds a message to a recent channel. It has its number already. Does nothing if the place is there.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
+    /// Does what [`Transaction::save`] for each of a channel's latest messages, [`Transaction::count`] and [`Transaction::trim`]
+    /// with `limits` do, if the database has a way to write less for so few. Returns false if it has not added them.
+    fn stage(
+        &mut self,
+        _channel: &str,
+        _records: &[Record<'_>],
+        _published: u64,
+        _limits: (u64, u64),
+    ) -> Result<bool, Error> {
+        Ok(false)
+    }
     /// Adds a message of an earlier time, such as from an export. If another one has its place, it gets the next free
     /// one. Leaves out what is older than a recent channel remembers: `most` messages of together so many bytes.
     /// Returns whether it was added.

@@ -60,7 +60,9 @@ fn people_read_the_history_with_sqlite3() {
     let plan = "EXPLAIN QUERY PLAN SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
     let plan = sqlite3(&path, plan).join("\n");
     assert!(plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"), "{plan}");
-    assert!(!plan.contains("TEMP B-TREE"), "{plan}");
+    // Only the staged messages are sorted.
+    let (stored, _) = plan.split_once("SCAN staged_message").unwrap();
+    assert!(stored.contains("MERGE") && !stored.contains("TEMP B-TREE"), "{plan}");
 }
 
 #[test]

@@ -82,6 +82,15 @@ fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
         (report.oldest_ms, report.newest_ms) = (time(3)?, time(4)?);
         Ok(())
     })?;
+    if connection.table_exists(None, "staged_message")? {
+        let select =
+            format!("SELECT count(*), ifnull(sum({BYTES}), 0), max(place) >> 13 FROM staged_message");
+        let (messages, bytes, newest_ms): (i64, i64, _) =
+            connection.query_row(&select, [], |row| row.try_into())?;
+        report.messages += messages as u64;
+        report.bytes += bytes as u64;
+        report.newest_ms = report.newest_ms.max(newest_ms);
+    }
     for select in ODDITIES {
         report.oddities.extend(sentences(connection, select)?);
     }

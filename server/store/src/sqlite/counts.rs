@@ -34,6 +34,11 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Returns whether the channel exceeds a limit by more than a quarter.
+    pub fn needs_trim(&self, messages: u64, bytes: u64) -> bool {
+        self.messages > messages + messages / 4 || self.bytes > bytes + bytes / 4
+    }
+
     fn numbers(&self) -> [u64; 7] {
         [
             self.last_seq,

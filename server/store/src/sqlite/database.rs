@@ -6,7 +6,7 @@ use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID, LATEST};
 use super::space::Purpose;
 use super::transaction::Memory;
-use super::{SqliteReader, SqliteTransaction};
+use super::{staging, SqliteReader, SqliteTransaction};
 use crate::repository::retention::Cleaner;
 use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Sql, Transaction, Watch};
 use rusqlite::config::DbConfig;
@@ -120,13 +120,18 @@ impl Sqlite {
             // Rows of crashed servers. They only delay the start, so a full disk need not prevent it.
             let _ = connection.execute("DELETE FROM peer WHERE true", []);
         }
-        Sqlite::with(connection, files, Some((lock, slot)))
+        let mut database = Sqlite::with(connection, files, Some((lock, slot)))?;
+        drop(guard);
+        // The counts of channels are restored from their rows.
+        database.merge_staged(None);
+        Ok(database)
     }
 
     fn with(connection: Connection, files: Files, locks: Option<(WriteLock, Slot)>) -> Result<Sqlite, Error> {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
         let select = "SELECT number, origin,
-            max((SELECT max(last_place) FROM server), (SELECT ifnull(max(last_place), 0) FROM channel))
+            max((SELECT max(last_place) FROM server), (SELECT ifnull(max(last_place), 0) FROM channel),
+                (SELECT ifnull(max(place), 0) FROM staged_message))
             FROM server, hub WHERE slot = ?1";
         let insert =
             "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
@@ -167,6 +172,19 @@ impl Sqlite {
             })
             .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.memory, guard));
         begun.map_err(|error| files.explain(error))
+    }
+
+    /// Merges the staged messages, or with an `expiry`, only if they are old. They stay readable if that fails, as on a full disk.
+    fn merge_staged(&mut self, expiry: Option<Expiry>) {
+        if staging::is_due(&self.connection, expiry) == Ok(true) {
+            let merged = self.write(Durability::Soon, Purpose::Messages).and_then(|mut transaction| {
+                transaction.part(|transaction| transaction.merge_staged(None))?;
+                Box::new(transaction).commit()
+            });
+            if let Err(error) = merged {
+                log::debug!("cannot merge the staged messages: {error}");
+            }
+        }
     }
 
     fn prepare(&mut self, durability: Durability) -> rusqlite::Result<()> {
@@ -238,6 +256,7 @@ impl Database for Sqlite {
     }
 
     fn finish(&mut self) -> Result<(), Error> {
+        self.merge_staged(None);
         if !self.is_alone()? {
             return self.checkpoint();
         }
@@ -247,6 +266,7 @@ impl Database for Sqlite {
     }
 
     fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error> {
+        self.merge_staged(Some(expiry));
         // After an error, the plan is dropped.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
@@ -301,6 +321,8 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
     schema::upgrade(&connection, &schema::migrations())?;
+    // Otherwise a statement that changes many pages writes each of them to a temporary journal, too.
+    connection.pragma_update(None, "temp_store", "MEMORY")?;
     // Damage to these must never let somebody in.
     for table in ["access", "account_name", "account", "token", "acl_rule", "ban", "acl_state"] {
         check_integrity(&connection, &format!("PRAGMA integrity_check({table})"))?;

@@ -11,6 +11,7 @@ mod reader;
 mod replay;
 mod schema;
 mod space;
+mod staging;
 mod transaction;
 mod watch;
 

@@ -121,6 +121,8 @@ impl Reader for SqliteReader {
             let name = page.add_channel(channel);
             let select = format!(
                 "SELECT {COLUMNS} FROM message WHERE channel = ?1 AND place > ?2 AND place < ?3 AND at_ms >= ?4
+                UNION ALL
+                SELECT {COLUMNS} FROM staged_message WHERE id > ?2 AND channel = ?1 AND place > ?2 AND place < ?3 AND at_ms >= ?4
                 ORDER BY place DESC, server DESC"
             );
             let mut select = connection.prepare_cached(&select)?;
@@ -158,10 +160,13 @@ impl Reader for SqliteReader {
             };
 
             let mut page = Page::default();
-            let mut select =
+            let mut stored =
                 connection.prepare_cached(&format!("SELECT {COLUMNS} FROM message WHERE rowid = ?1"))?;
+            let mut staged =
+                connection.prepare_cached(&format!("SELECT {COLUMNS} FROM staged_message WHERE id = ?1"))?;
             for key in keys {
                 let channel = page.add_channel(&key.channel);
+                let select = if key.is_staged { &mut staged } else { &mut stored };
                 if !select.query_row([key.rowid], |row| self.push(&mut page, row, channel, (most, bytes)))? {
                     break;
                 }

@@ -4,7 +4,7 @@ use crate::page::{is_dense, SCAN_FACTOR};
 use crate::repository::retention::is_live;
 use crate::Expiry;
 use rusqlite::{Connection, OptionalExtension, Result};
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashSet};
 use std::rc::Rc;
 
 /// The location of a message. Keys sort like message ids.
@@ -12,13 +12,15 @@ use std::rc::Rc;
 pub(super) struct Key {
     place: i64,
     server: u16,
+    /// Whether `rowid` is of the table `staged_message` instead of `message`.
+    pub is_staged: bool,
     pub rowid: i64,
     pub channel: Rc<str>,
 }
 
 impl Key {
     fn read(row: &rusqlite::Row<'_>, channel: Rc<str>) -> Result<Key> {
-        Ok(Key { place: row.get(0)?, server: row.get(1)?, rowid: row.get(2)?, channel })
+        Ok(Key { place: row.get(0)?, server: row.get(1)?, is_staged: false, rowid: row.get(2)?, channel })
     }
 }
 
@@ -45,13 +47,14 @@ impl Search<'_> {
             let id = select.query_row([name], |row| row.get(0)).optional()?;
             channels.extend(id.map(|id| (id, Rc::from(*name))));
         }
-        self.by_channel(&channels)
+        let names: HashSet<&str> = names.iter().copied().collect();
+        self.add_staged(self.by_channel(&channels)?, &mut |name| names.contains(name))
     }
 
     /// Searches the channels that `accept` selects.
     pub fn matching(&self, accept: &mut dyn FnMut(&str) -> bool) -> Result<Keys> {
         if let Some(keys) = self.by_place(accept)? {
-            return Ok(keys);
+            return self.add_staged(keys, accept);
         }
 
         let select = "SELECT id, name FROM channel WHERE write_behind_place > ?1 AND name IS NOT NULL";
@@ -63,7 +66,29 @@ impl Search<'_> {
                 channels.push((row.get(0)?, name.into()));
             }
         }
-        self.by_channel(&channels)
+        self.add_staged(self.by_channel(&channels)?, accept)
+    }
+
+    /// Adds the staged messages of the places that the keys cover.
+    fn add_staged(
+        &self,
+        Keys { mut keys, has_more }: Keys,
+        accept: &mut dyn FnMut(&str) -> bool,
+    ) -> Result<Keys> {
+        let until = keys.last().filter(|_| has_more).map_or(i64::MAX, |last| last.place);
+        let mut select = self.connection.prepare_cached(concat!(
+            "SELECT place, server, staged_message.id, name FROM staged_message CROSS JOIN channel ON channel.id = channel
+            WHERE staged_message.id > ?1 AND place > ?1 AND place <= ?2 AND ",
+            is_live!("?3", "?4"),
+        ))?;
+        let mut rows = select.query([self.after, until, self.expiry.now_ms, self.expiry.max_age_ms])?;
+        while let Some(row) = rows.next()? {
+            if let Some(name) = row.get_ref(3)?.as_str_or_null()?.filter(|name| accept(name)) {
+                keys.push(Key { is_staged: true, ..Key::read(row, name.into())? });
+            }
+        }
+        keys.sort();
+        Ok(Keys { keys, has_more })
     }
 
     /// Scans a bounded part of the index of places. Returns `None` if too few of its messages are accepted.

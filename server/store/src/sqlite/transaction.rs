@@ -23,7 +23,7 @@ pub(crate) struct Memory {
     /// The number of this process in message ids.
     pub server: u16,
     /// Whether this process stores its message counts. Lists add up those of the running servers, so only one does.
-    stores_counts: bool,
+    pub(super) stores_counts: bool,
     /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
     data_version: i64,
     /// The origin that was used last.
@@ -49,7 +49,7 @@ impl Memory {
     }
 
     /// Returns the id of an origin, and adds the origin if it is new.
-    fn origin(&mut self, connection: &Connection, name: &str) -> Done<i64> {
+    pub(super) fn origin(&mut self, connection: &Connection, name: &str) -> Done<i64> {
         if let Some((_, id)) = self.origin.as_ref().filter(|(last, _)| **last == *name) {
             return Ok(*id);
         }
@@ -68,7 +68,7 @@ pub struct SqliteTransaction<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) memory: &'a mut Memory,
     insert: CachedStatement<'a>,
-    last_place: u64,
+    pub(super) last_place: u64,
     /// The last position of a durable message, once it is known, and whether the commit has to store it.
     position: Option<(u64, bool)>,
     state: State,
@@ -253,12 +253,23 @@ impl Transaction for SqliteTransaction<'_> {
         self.add(channel, record, |_| record.seq).map(drop)
     }
 
+    fn stage(
+        &mut self,
+        channel: &str,
+        records: &[Record<'_>],
+        published: u64,
+        limits: (u64, u64),
+    ) -> Result<bool, Error> {
+        self.part(|this| this.try_stage(channel, records, published, limits))
+    }
+
     fn import(
         &mut self,
         channel: &str,
         record: &Record<'_>,
         most: Option<(u64, u64)>,
     ) -> Result<bool, Error> {
+        self.part(|this| this.merge_staged(None))?;
         let mut record = *record;
         loop {
             let found = self.part(|this| {
@@ -297,9 +308,7 @@ impl Transaction for SqliteTransaction<'_> {
         self.part(|this| {
             let Some(counts) = this.memory.channels.find(this.connection, channel)? else { return Ok(()) };
             // This server may not know yet that another one has made the channel durable.
-            if counts.is_durable
-                || counts.messages <= messages + messages / 4 && counts.bytes <= bytes + bytes / 4
-            {
+            if counts.is_durable || !counts.needs_trim(messages, bytes) {
                 return Ok(());
             }
             delete_oldest(this.connection, counts, messages, bytes)
@@ -329,6 +338,11 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
+        if self.part(|this| {
+            Ok(this.memory.channels.find(this.connection, name)?.is_some_and(|counts| !counts.is_durable))
+        })? {
+            self.part(|this| this.merge_staged(Some(name)))?;
+        }
         self.part(|this| this.memory.channels.write(this.connection))?;
         self.memory.channels.remove(name);
         Ok(())
@@ -336,6 +350,7 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         self.part(|this| this.memory.space.apply(this.connection, Purpose::Deletion))?;
+        self.part(|this| this.merge_staged(Some(name)))?;
         let (last_seq, durable_seq) = self.part(|this| this.abandon(name))?;
         let insert =
             "INSERT INTO channel (name, created_ms, last_seq, durable_seq) VALUES ($1, now_ms(), $2, $3)";
@@ -343,6 +358,8 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn forget_channel(&mut self, name: &str) -> Result<(), Error> {
+        // All at once, because channels are evicted by the thousands.
+        self.part(|this| this.merge_staged(None))?;
         let is_used = "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.memory.server;
@@ -434,7 +451,7 @@ impl Drop for SqliteTransaction<'_> {
 }
 
 /// Whether the payload is JSON, and its text.
-fn columns(payload: Payload<'_>) -> (bool, &str) {
+pub(super) fn columns(payload: Payload<'_>) -> (bool, &str) {
     (matches!(payload, Payload::Json(_)), payload.raw())
 }
 
@@ -456,7 +473,12 @@ pub(crate) const BYTES: &str =
     + ifnull(octet_length(reply), 0)";
 
 /// Deletes the oldest messages of a channel until it has at most `messages` of together `bytes`.
-fn delete_oldest(connection: &Connection, counts: &mut Counts, messages: u64, bytes: u64) -> Done<()> {
+pub(super) fn delete_oldest(
+    connection: &Connection,
+    counts: &mut Counts,
+    messages: u64,
+    bytes: u64,
+) -> Done<()> {
     let select =
         format!("SELECT place, server, {BYTES} FROM message WHERE channel = ?1 ORDER BY place, server");
     let mut select = connection.prepare_cached(&select)?;

@@ -1,0 +1,120 @@
+//! A staging table for a trickle of write-behind messages, like the first level of a log-structured merge tree.
+//!
+//! Adding a message to the table `message` writes a page of its channel's index, its channel's row, and later the pages from which
+//! it is trimmed: about 9 kB, unless many messages of the channel share them. `staged_message` has no index, so a commit appends to
+//! one page. Its rows are merged into `message` by the thousands. Until then readers scan them, and the row of a channel does not
+//! count them.
+
+use super::transaction::{columns, delete_oldest, BYTES};
+use super::SqliteTransaction;
+use crate::{Expiry, Record};
+use rusqlite::{params, Connection, OptionalExtension, Result};
+
+/// Rows at which the table is merged. Measured: with 200 channels, a merge then writes about 1 kB per row.
+const MAX_ROWS: i64 = 24_000;
+/// The bytes of a channel's new messages up to which they are staged. More would not be worth writing twice.
+const MAX_BYTES: u64 = 1_024;
+/// How long rows stay staged at most, in milliseconds. They can expire only after their merge.
+const MAX_AGE_MS: i64 = 86_400_000;
+
+/// Returns whether the table has a row, and with an `expiry`, whether that has been staged for too long.
+pub(super) fn is_due(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
+    let mut select = connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
+    let Some(at_ms) = select.query_row([], |row| row.get::<_, i64>(0)).optional()? else { return Ok(false) };
+    // The timestamp may be from a clock that was ahead.
+    let is_old = |expiry: Expiry| (expiry.now_ms - at_ms).abs() > expiry.max_age_ms.min(MAX_AGE_MS);
+    Ok(expiry.is_none_or(|expiry| expiry != Expiry::NEVER && is_old(expiry)))
+}
+
+impl SqliteTransaction<'_> {
+    /// Implements [`crate::Transaction::stage`].
+    pub(super) fn try_stage(
+        &mut self,
+        channel: &str,
+        records: &[Record<'_>],
+        published: u64,
+        (max_messages, max_bytes): (u64, u64),
+    ) -> Result<bool> {
+        let bytes: u64 = records.iter().map(Record::bytes).sum();
+        let Some(last) = records.last().filter(|_| bytes <= MAX_BYTES) else { return Ok(false) };
+        let Some(counts) = self.memory.channels.find(self.connection, channel)? else { return Ok(false) };
+
+        // The row must go on showing that the channel has messages, so one of these must outlive the merge.
+        let is_current =
+            counts.messages > 0 && last.place.saturating_sub(counts.last_place) >> 13 < MAX_AGE_MS as u64;
+        if counts.is_durable || !is_current || counts.needs_trim(max_messages, max_bytes) {
+            return Ok(false);
+        }
+
+        // Staged messages are not trimmed, so they get a quarter of the limits.
+        let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
+        let (id, is_channel_full) = (counts.id, last.seq.saturating_sub(counts.last_seq) > capacity);
+        let mut count = self.connection.prepare_cached("SELECT count(*) FROM staged_message")?;
+        if is_channel_full || count.query_row([], |row| row.get::<_, i64>(0))? >= MAX_ROWS {
+            for name in self.merge_staged(None)? {
+                let counts = self.memory.channels.find(self.connection, &name)?;
+                if let Some(counts) = counts.filter(|counts| !counts.is_durable) {
+                    // All channels at once, because they share the pages of the index of places.
+                    delete_oldest(self.connection, counts, max_messages, max_bytes)?;
+                }
+            }
+            return Ok(false);
+        }
+
+        let mut insert = self.connection.prepare_cached(
+            "INSERT INTO staged_message
+                (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload)
+            VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)), ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+        )?;
+        let published = if self.memory.stores_counts { published as i64 } else { 0 };
+        for record in records {
+            let Record { place, seq, at_ms, from, headers, reply, .. } = *record;
+            let origin = self.memory.origin(self.connection, record.origin)?;
+            let (server, (is_json, payload)) =
+                (record.server.unwrap_or(self.memory.server), columns(record.payload));
+            let (place, seq) = (place as i64, seq as i64);
+            insert.execute(params![
+                published, id, place, server, seq, origin, at_ms, from, headers, reply, is_json, payload
+            ])?;
+        }
+        self.last_place = self.last_place.max(last.place);
+        Ok(true)
+    }
+
+    /// Moves the staged messages of one channel, or of all, to the table `message`. Returns the channels that had any.
+    pub(super) fn merge_staged(&mut self, channel: Option<&str>) -> Result<Vec<String>> {
+        if !is_due(self.connection, None)? {
+            return Ok(Vec::new());
+        }
+        self.memory.channels.write(self.connection)?;
+
+        let staged = "staged_message WHERE ?1 IS NULL OR channel = (SELECT id FROM channel WHERE name = ?1)";
+        let update = format!(
+            "UPDATE channel SET messages = messages + new.count, bytes = bytes + new.size, last_seq = max(last_seq, new.seq),
+                published = max(published, new.total), last_place = max(last_place, new.place),
+                write_behind_place = max(write_behind_place, new.place), oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
+            FROM (
+                SELECT channel, count(*) AS count, sum({BYTES}) AS size, max(seq) AS seq, max(published) AS total,
+                    max(place) AS place, min(at_ms) AS at_ms
+                FROM {staged} GROUP BY channel
+            ) AS new WHERE id = new.channel RETURNING name"
+        );
+        let mut update = self.connection.prepare_cached(&update)?;
+        let names: Vec<String> = update.query_map([channel], |row| row.get(0))?.collect::<Result<_>>()?;
+        if names.is_empty() {
+            return Ok(names);
+        }
+
+        // Sorted, so that the rows of a channel share their pages.
+        let columns = "channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload";
+        let insert = format!("INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY channel, place");
+        self.connection.prepare_cached(&insert)?.execute([channel])?;
+        match channel {
+            Some(name) => self.connection.execute(&format!("DELETE FROM {staged}"), [name])?,
+            // Without a condition, SQLite frees the pages instead of rewriting them.
+            None => self.connection.execute("DELETE FROM staged_message", [])?,
+        };
+        self.memory.channels.clear();
+        Ok(names)
+    }
+}

@@ -1,0 +1,142 @@
+//! Staged messages behave like stored ones, and write far less.
+
+#![allow(clippy::unwrap_used)]
+
+use hubbub_shared::message_id::MessageId;
+use hubbub_store::repository::channels;
+use hubbub_store::{check, Database, Durability, Expiry, Page, Payload, Range, Record, Sqlite, Transaction};
+
+const NOW_MS: i64 = 1_797_532_800_000;
+const TEXT: &str =
+    "0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
+
+/// Returns the `n`th message of all, which has a sequence number in its channel.
+fn record(n: u64, seq: u64) -> Record<'static> {
+    let at_ms = NOW_MS + 100 * n as i64;
+    let (place, payload) = (MessageId::place_at(at_ms), Payload::Text(TEXT));
+    Record { place, seq, origin: "alpha-1", at_ms, from: "sensor", payload, ..Record::default() }
+}
+
+fn commit(database: &mut Sqlite, work: impl FnOnce(&mut dyn Transaction)) {
+    let mut transaction = database.begin(Durability::Soon, &[]).unwrap();
+    work(&mut *transaction);
+    transaction.commit().unwrap();
+}
+
+/// Saves a message as the server does. Returns whether it was staged.
+fn save(transaction: &mut dyn Transaction, channel: &str, record: Record<'_>, max_messages: u64) -> bool {
+    let is_staged = transaction.stage(channel, &[record], record.seq, (max_messages, 4 << 20)).unwrap();
+    if !is_staged {
+        transaction.count(channel, record.seq, record.seq, NOW_MS).unwrap();
+        transaction.save(channel, &record).unwrap();
+        transaction.trim(channel, max_messages, 4 << 20).unwrap();
+    }
+    is_staged
+}
+
+fn seqs(page: &Page) -> Vec<u64> {
+    page.iter().map(|(_, record)| record.seq).collect()
+}
+
+#[test]
+fn staged_messages_are_read_restored_deleted_and_expired() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut database = Sqlite::open(folder.path()).unwrap();
+    let reader = database.reader().unwrap();
+    let newest = |channel| seqs(&reader.newest(channel, Range::ALL, 100, 1 << 20).unwrap());
+    commit(&mut database, |transaction| {
+        for n in 0..12 {
+            let (channel, record) = (["a", "b"][n as usize % 2], record(n, n / 2 + 1));
+            if n == 6 {
+                transaction.save(channel, &record).unwrap();
+            } else {
+                assert_eq!(save(transaction, channel, record, 100), n >= 2);
+            }
+        }
+    });
+    assert_eq!(newest("a"), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(check(folder.path()).unwrap().messages, 12);
+    for (names, expected) in
+        [(None, &[1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6][..]), (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6])]
+    {
+        let (mut found, mut after) = (Vec::new(), Some(0));
+        while let Some(place) = after {
+            let page = reader.replay(place, names, &mut |_| true, 2, 1 << 20).unwrap();
+            found.extend(seqs(&page));
+            after = page.resume_after();
+        }
+        assert_eq!(found, expected);
+    }
+
+    commit(&mut database, |transaction| channels::delete(transaction, "b").unwrap());
+    while database.clean(Expiry::NEVER, None, 100).unwrap() {}
+    assert_eq!(newest("b"), [0; 0]);
+
+    drop(database);
+    let mut database = Sqlite::open(folder.path()).unwrap();
+    let mut counts = Vec::new();
+    reader
+        .channels(&mut |channel| counts.push((channel.name.to_owned(), channel.last_seq, channel.published)))
+        .unwrap();
+    counts.sort();
+    assert_eq!(counts, [("a".to_owned(), 6, 6), ("b".to_owned(), 6, 0)]);
+    assert_eq!(database.last_place(), record(11, 6).place);
+
+    commit(&mut database, |transaction| assert!(save(transaction, "a", record(12, 7), 100)));
+    while database.clean(Expiry { now_ms: NOW_MS + 60_000, max_age_ms: 1_000 }, None, 100).unwrap() {}
+    let report = check(folder.path()).unwrap();
+    assert_eq!((report.messages, report.oddities), (0, vec![]));
+}
+
+#[test]
+fn staged_messages_are_trimmed() {
+    let mut database = Sqlite::in_memory(1 << 24).unwrap();
+    for seq in 1..200 {
+        commit(&mut database, |transaction| {
+            save(transaction, "a", record(seq, seq), 20);
+        });
+        let stored = database.reader().unwrap().newest("a", Range::ALL, 200, 1 << 20).unwrap().len() as u64;
+        assert!((seq.min(20)..=30).contains(&stored), "{stored} of {seq}");
+    }
+}
+
+/// Ten messages a second over 200 channels that are at their limit, committed every two seconds, through one merge.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_trickle_writes_under_two_kilobytes_per_message() {
+    const KEPT: u64 = 600;
+    const MEASURED: u64 = 24_020;
+    let written = || -> u64 {
+        let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+    };
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let mut database = Sqlite::open(folder.path()).unwrap();
+    let message = |n: u64| (format!("z.{}", n * 37 % 200), record(n, n / 200 + 1));
+    commit(&mut database, |transaction| {
+        // In the order in which earlier merges have left them.
+        let mut all: Vec<_> = (0..200 * KEPT).map(message).collect();
+        all.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
+        all.iter().for_each(|(channel, record)| transaction.save(channel, record).unwrap());
+    });
+    database.checkpoint().unwrap();
+
+    let before = written();
+    for first in (200 * KEPT..).step_by(20).take(MEASURED as usize / 20) {
+        commit(&mut database, |transaction| {
+            for (channel, record) in (first..first + 20).map(message) {
+                save(transaction, &channel, record, KEPT);
+            }
+        });
+    }
+    database.checkpoint().unwrap();
+
+    let each = (written() - before) / MEASURED;
+    println!("{each} bytes per message");
+    assert!(database.reader().unwrap().messages().unwrap() <= 200 * KEPT + 20);
+    assert!(
+        database.reader().unwrap().newest("z.0", Range::ALL, 1_000, 1 << 20).unwrap().len() as u64
+            <= KEPT + 1
+    );
+    assert!(each < 2_000, "{each} bytes per message");
+}
