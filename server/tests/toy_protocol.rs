@@ -31,7 +31,7 @@ use std::time::Duration;
 static NETSTRINGS: Format = Format {
     name: "netstrings",
     message: |message, number, out| {
-        push(&format!("msg {number} {} {}", message.channel, message.payload.raw()), out);
+        push(&format!("msg {number} {} {}", message.channel, message.payload.to_str()), out);
     },
     push: |what, out| {
         if let Out::Error(_, refusal) = what {

@@ -48,7 +48,7 @@ pub(crate) fn uuid(task: &Task<'_>) -> Result<String, Refusal> {
         (Some(object), _) => object,
         (None, Some(text)) if text.is_empty() => "{}".into(),
         (None, Some(text)) => format!(r#"{{"title":{}}}"#, to_json(Payload::Text(&text))).into(),
-        (None, None) if task.payload.raw() == "null" => "{}".into(),
+        (None, None) if task.payload.as_bytes() == b"null" => "{}".into(),
         (None, None) => return Err(expected()),
     };
     let Titled { title } = serde_json::from_str(&object).map_err(|_| expected())?;

@@ -67,7 +67,7 @@ impl<'a> Task<'a> {
     }
 
     pub(crate) fn inline_up_to(&self, bytes: usize) -> Effort {
-        if self.payload.raw().len() <= bytes {
+        if self.payload.len() <= bytes {
             Effort::Inline
         } else {
             Effort::Short
@@ -79,6 +79,7 @@ impl<'a> Task<'a> {
         match self.payload {
             Payload::Text(text) => Some(text.into()),
             Payload::Json(raw) => json::string(raw),
+            Payload::Bytes(_) => None,
         }
     }
 
@@ -101,6 +102,7 @@ impl<'a> Task<'a> {
     pub(crate) fn digits(&self, expected: &'static str) -> Result<&'a str, Refusal> {
         let digits = match self.payload {
             Payload::Text(text) => text.trim(),
+            Payload::Bytes(_) => "",
             // `hubbub request` sends a string, which has no escapes if it holds digits.
             Payload::Json(raw) => match raw.strip_prefix('"').and_then(|raw| raw.strip_suffix('"')) {
                 Some(text) => text.trim(),

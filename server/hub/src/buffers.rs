@@ -48,9 +48,9 @@ impl Received {
 
     /// A part that may be kept by reference, or `None` if it must be copied.
     #[inline]
-    pub fn share(&self, text: &str) -> Option<Shared> {
-        self.may_share(text.len())
-            .then(|| Shared { bytes: self.bytes.slice_ref(text.as_bytes()), pinned: self.capacity })
+    pub fn share(&self, part: &[u8]) -> Option<Shared> {
+        self.may_share(part.len())
+            .then(|| Shared { bytes: self.bytes.slice_ref(part), pinned: self.capacity })
     }
 
     /// The bytes after the first `used` ones. They stay in the same buffer unless a part of it was kept.
@@ -109,8 +109,7 @@ mod tests {
             let mut buffer = Vec::with_capacity(capacity);
             buffer.resize(length + 10, b'x');
             let received = Received::new(buffer);
-            let text = std::str::from_utf8(&received.bytes()[..length]).expect("a text");
-            received.share(text).map(|shared| (shared.bytes.len(), shared.pinned))
+            received.share(&received.bytes()[..length]).map(|shared| (shared.bytes.len(), shared.pinned))
         };
         assert_eq!(share(SHARE_FROM + 10, SHARE_FROM), Some((SHARE_FROM, SHARE_FROM + 10)));
         assert_eq!(share(SHARE_FROM + 10, SHARE_FROM - 1), None);
@@ -125,7 +124,7 @@ mod tests {
         let rest = Received::new(first).into_rest(SHARE_FROM);
         assert_eq!((rest.as_slice(), at(&rest)), (b"rest".as_slice(), place));
         let received = Received::new(buffer());
-        let kept = received.share(std::str::from_utf8(&received.bytes()[..SHARE_FROM]).expect("a text"));
+        let kept = received.share(&received.bytes()[..SHARE_FROM]);
         assert_eq!(received.into_rest(SHARE_FROM), b"rest");
         assert_eq!(kept.expect("large enough").bytes.len(), SHARE_FROM);
     }

@@ -56,7 +56,7 @@ impl<'a> Head<'a> {
 
 /// Returns whether the payload and headers of some message have at least this many bytes.
 fn has_message_of(items: &[Item<'_>], bytes: usize) -> bool {
-    items.iter().any(|item| item.payload.raw().len() + item.headers.map_or(0, str::len) >= bytes)
+    items.iter().any(|item| item.payload.len() + item.headers.map_or(0, str::len) >= bytes)
 }
 
 /// The delivery of one run.
@@ -181,14 +181,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
         for n in form.range.clone() {
             let message = head.message(n, &self.items[n], form.format);
             // Check the length first. It costs more to find out whether the format writes the payload unchanged.
-            let received = self.publisher.received.filter(|r| r.may_share(message.payload.raw().len()));
+            let received = self.publisher.received.filter(|r| r.may_share(message.payload.len()));
             let shared = received.zip(form.format.verbatim).and_then(|(received, verbatim)| {
                 let payload = (verbatim.payload)(&message)?;
                 Some((verbatim, payload, received.share(payload)?))
             });
             match shared {
                 Some((verbatim, payload, shared)) => {
-                    let at = (verbatim.around)(&message, head.1, payload, block.out());
+                    let at = (verbatim.around)(&message, head.1, payload.len(), block.out());
                     block.insert(at, shared.bytes);
                 }
                 None => (form.format.message)(&message, head.1, block.out()),

@@ -30,9 +30,9 @@ pub struct Format {
 #[derive(Clone, Copy)]
 pub struct Verbatim {
     /// The payload as a message contains it, if that is a slice of the original.
-    pub payload: for<'a> fn(&MessageRef<'a>) -> Option<&'a str>,
-    /// Appends the message without its payload, and returns the offset at which the payload belongs.
-    pub around: fn(&MessageRef<'_>, u64, &str, &mut Vec<u8>) -> usize,
+    pub payload: for<'a> fn(&MessageRef<'a>) -> Option<&'a [u8]>,
+    /// Appends the message without its payload of this length, and returns the offset at which the payload belongs.
+    pub around: fn(&MessageRef<'_>, u64, usize, &mut Vec<u8>) -> usize,
 }
 
 impl Format {
@@ -71,8 +71,8 @@ macro_rules! native {
             message: |message, _, out| Encoding::$encoding.push_message(message, out),
             push: |what, out| Encoding::$encoding.push(what, out),
             verbatim: Some(Verbatim {
-                payload: |message| Encoding::$encoding.verbatim(message.payload),
-                around: |message, _, payload, out| Encoding::$encoding.push_around(message, payload, out),
+                payload: |message| Encoding::$encoding.verbatim(message.payload).map(str::as_bytes),
+                around: |message, _, length, out| Encoding::$encoding.push_around(message, length, out),
             }),
             filter: None,
             takes_messages: true,

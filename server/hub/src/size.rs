@@ -3,6 +3,7 @@
 
 use crate::memory;
 use hubbub_shared::encoding::escape::{is_plain, needs_escape};
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::limits::Limits;
 use hubbub_shared::refusal::{Code, Refusal};
 
@@ -19,31 +20,39 @@ const SMALL: usize = 16 << 10;
 ///
 /// `too-large` above [`Limits::max_message`], and `too-many` if memory is too short to queue the message.
 #[inline]
-pub fn check_size(payload: &str, headers: Option<&str>, limits: &Limits) -> Result<(), Refusal> {
+pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) -> Result<(), Refusal> {
     let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
     if (payload.len() + headers.len()) * MAX_EXPANSION <= max.min(SMALL) {
         return Ok(());
     }
-    check_large([payload, headers], max)
+    match payload {
+        Payload::Text(text) | Payload::Json(text) => check_large([text, headers], 0, max),
+        Payload::Bytes(bytes) => check_large(["", headers], base64_len(bytes), max),
+    }
 }
 
-fn check_large(parts: [&str; 2], max: usize) -> Result<(), Refusal> {
+/// `fixed` is a number of bytes that need no escapes.
+fn check_large(parts: [&str; 2], fixed: usize, max: usize) -> Result<(), Refusal> {
     // Encoding uses memory too, so less is free by the time the message is queued.
     let fits = |bytes: usize| bytes <= max && (bytes <= SMALL || memory::may_hold(bytes + bytes / 2));
     let length = parts[0].len() + parts[1].len();
-    if fits(length * MAX_EXPANSION)
-        || fits(length * MAX_PLAIN_EXPANSION) && parts.iter().all(|part| is_plain(part.as_bytes()))
+    if fits(fixed + length * MAX_EXPANSION)
+        || fits(fixed + length * MAX_PLAIN_EXPANSION) && parts.iter().all(|part| is_plain(part.as_bytes()))
     {
         return Ok(());
     }
 
-    let bytes: usize = parts.into_iter().map(escaped_len).sum();
+    let bytes = fixed + parts.into_iter().map(escaped_len).sum::<usize>();
     if bytes > max {
         let message =
             format!("a message may have at most {max} bytes with its headers and escapes, not {bytes}");
         return Err(Refusal::new(Code::TooLarge, message));
     }
     fits(bytes).then_some(()).ok_or_else(memory::refusal)
+}
+
+fn base64_len(bytes: &[u8]) -> usize {
+    bytes.len().div_ceil(3) * 4
 }
 
 /// Returns an upper bound of the bytes of `text` in a JSON string or a text line.

@@ -49,7 +49,7 @@ pub fn answer(
     request: &RemoteRequest<'_>,
     batch: &mut Batch,
 ) {
-    let question = serde_json::from_str::<Question>(request.payload.raw());
+    let question = serde_json::from_slice::<Question>(request.payload.as_bytes());
     let question = question
         .map_err(|e| Refusal::new(Code::BadArgument, format!("{} cannot answer that: {e}", hub.name)));
     let deadline = batch.now.instant + request.within;

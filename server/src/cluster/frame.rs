@@ -40,6 +40,7 @@ const IS_JSON: u8 = 1;
 const HAS_HEADERS: u8 = 2;
 const HAS_REPLY: u8 = 4;
 const IS_REFUSAL: u8 = 8;
+const IS_BYTES: u8 = 16;
 
 /// One frame.
 #[derive(Debug)]
@@ -212,8 +213,16 @@ pub fn push_respond(id: u64, result: Result<Payload<'_>, &Refusal>, out: &mut Ve
 }
 
 fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
-    out.push(if matches!(payload, Payload::Json(_)) { IS_JSON } else { 0 });
-    push_long(payload.raw(), out);
+    out.push(kind_flag(payload));
+    push_long(payload.as_bytes(), out);
+}
+
+fn kind_flag(payload: Payload<'_>) -> u8 {
+    match payload {
+        Payload::Text(_) => 0,
+        Payload::Json(_) => IS_JSON,
+        Payload::Bytes(_) => IS_BYTES,
+    }
 }
 
 /// Appends a run: one frame, unless it is for more than [`MAX_FRAME_GROUPS`] groups.
@@ -226,7 +235,7 @@ pub fn push_run(run: &hub::Run<'_>, wanted: Wanted<'_>, out: &mut Vec<u8>) {
 
 fn push_run_to(run: &hub::Run<'_>, plain: bool, groups: &[&str], once: &[Keys<'_>], out: &mut Vec<u8>) {
     // Reserves everything at once, because the queue may have no capacity yet.
-    out.reserve(RUN_HEAD + run.items.iter().map(|item| ITEM_HEAD + item.payload.raw().len()).sum::<usize>());
+    out.reserve(RUN_HEAD + run.items.iter().map(|item| ITEM_HEAD + item.payload.len()).sum::<usize>());
     framed(out, RUN, |out| {
         let flags = [(plain, PLAIN), (!once.is_empty(), HAS_KEYS)];
         out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
@@ -243,14 +252,13 @@ fn push_run_to(run: &hub::Run<'_>, plain: bool, groups: &[&str], once: &[Keys<'_
         }
         out.extend_from_slice(&(run.items.len() as u32).to_be_bytes());
         for Item { payload, headers, reply } in run.items {
-            let is_json = if matches!(payload, Payload::Json(_)) { IS_JSON } else { 0 };
             let has_headers = if headers.is_some() { HAS_HEADERS } else { 0 };
             let has_reply = if reply.is_some() { HAS_REPLY } else { 0 };
-            let raw = payload.raw();
+            let raw = payload.as_bytes();
             let length = u32::try_from(raw.len()).expect("messages are shorter than 4 GiB").to_be_bytes();
-            let flags = is_json | has_headers | has_reply;
+            let flags = kind_flag(*payload) | has_headers | has_reply;
             out.extend_from_slice(&[flags, length[0], length[1], length[2], length[3]]);
-            out.extend_from_slice(raw.as_bytes());
+            out.extend_from_slice(raw);
             headers.iter().for_each(|headers| push_long(headers, out));
             reply.iter().for_each(|reply| push_short(reply, out));
         }
@@ -277,9 +285,12 @@ fn push_short(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(text.as_bytes());
 }
 
-fn push_long(text: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(&u32::try_from(text.len()).expect("messages are shorter than 4 GiB").to_be_bytes());
-    out.extend_from_slice(text.as_bytes());
+fn push_long(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
+    let bytes = bytes.as_ref();
+    out.extend_from_slice(
+        &u32::try_from(bytes.len()).expect("messages are shorter than 4 GiB").to_be_bytes(),
+    );
+    out.extend_from_slice(bytes);
 }
 
 fn read_run(body: &[u8]) -> Result<Run<'_>, &'static str> {
@@ -365,6 +376,10 @@ impl<'a> Reader<'a> {
     }
 
     fn payload(&mut self, flags: u8) -> Result<Payload<'a>, &'static str> {
+        if flags & IS_BYTES != 0 {
+            let length = u32::from_be_bytes(self.array()?);
+            return self.take(length as usize).map(Payload::Bytes);
+        }
         let raw = self.long()?;
         Ok(if flags & IS_JSON != 0 { Payload::Json(json(raw)?) } else { Payload::Text(raw) })
     }

@@ -267,7 +267,7 @@ fn remembered<'a>(
     }
     let (expired_before, mut bytes) = (hub.expired_before(&channel.name, batch.now), 0);
     let message = |(seq, record): (u64, Record<'_>)| {
-        bytes += record.item.payload.raw().len() + record.item.headers.map_or(0, str::len);
+        bytes += record.item.payload.len() + record.item.headers.map_or(0, str::len);
         Message::of(&MessageRef {
             channel: &channel.name,
             from: record.from,

@@ -9,7 +9,7 @@ use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::once::Taken;
 use hubbub_hub::{Batch, Client, Hub, Principal, Since, Stamp};
 use hubbub_shared::encoding::scan::Scanner;
-use hubbub_shared::encoding::{Direct, Payload};
+use hubbub_shared::encoding::{Direct, Payload, PayloadBuf};
 use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_RECIPIENTS};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{client_str, Pattern};
@@ -119,9 +119,7 @@ pub struct DirectFrom {
     /// When it was sent, in milliseconds since 1970.
     pub at_ms: i64,
     /// The payload.
-    pub payload: String,
-    /// Whether the payload is JSON.
-    pub is_json: bool,
+    pub payload: PayloadBuf<'static>,
     /// Its key, if it may come again.
     pub once: Option<String>,
 }
@@ -280,17 +278,18 @@ fn deliver_from(
     hub: &Hub,
     batch: &mut Batch,
 ) -> Result<Delivered, Refusal> {
-    let DirectFrom { to, from, from_id, at_ms, payload, is_json, once } = message;
+    let DirectFrom { to, from, from_id, at_ms, payload, once } = message;
     let clients = hub.clients.find(to);
     if clients.is_empty() {
         return Err(nobody(hub, to));
     }
-    let is_valid = client_str(from).is_ok() && (!is_json || Scanner::new(payload).value().is_ok());
-    if !is_valid {
+    let payload = payload.get();
+    if client_str(from).is_err()
+        || matches!(payload, Payload::Json(raw) if Scanner::new(raw).value().is_err())
+    {
         return Err(Refusal::new(Code::BadArgument, "the message is not valid"));
     }
     let at = Stamp::of(*at_ms);
-    let payload = if *is_json { Payload::Json(payload) } else { Payload::Text(payload) };
     let direct = Direct { from, origin, at: at.as_str(), payload };
     deliver(&clients, direct, once.as_deref(), |client| client.is_met_by(from_id), hub, batch)
 }

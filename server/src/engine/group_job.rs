@@ -1,6 +1,6 @@
 //! Encodes channel messages as the jobs of consumer groups. A job's key is the id of its message.
 
-use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::queue::{Job, NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
@@ -19,9 +19,8 @@ pub struct Envelope {
     pub at_ms: i64,
     /// The name of its publisher.
     pub from: String,
-    /// Whether the payload is JSON instead of text.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_json: bool,
+    /// How to read the payload.
+    pub kind: PayloadKind,
     /// Its headers, as a JSON object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<String>,
@@ -48,8 +47,7 @@ impl Envelope {
     /// Decodes a job into its envelope, channel and payload. Returns `None` if the row is damaged.
     pub fn decode(job: &Job) -> Option<(Envelope, &str, Payload<'_>)> {
         let envelope: Envelope = serde_json::from_str(&job.metadata).ok()?;
-        let payload = std::str::from_utf8(&job.payload).ok()?;
-        let payload = if envelope.is_json { Payload::Json(payload) } else { Payload::Text(payload) };
+        let payload = Payload::new(envelope.kind, &job.payload)?;
         Some((envelope, job.channel.as_deref()?, payload))
     }
 
@@ -80,7 +78,7 @@ impl GroupJob {
             seq: record.seq,
             at_ms: record.at_ms,
             from: record.from.to_owned(),
-            is_json: matches!(record.payload, Payload::Json(_)),
+            kind: record.payload.kind(),
             headers: record.headers.map(str::to_owned),
             reply: record.reply.map(str::to_owned),
             failure: None,
@@ -89,7 +87,7 @@ impl GroupJob {
             key: envelope.id.to_string(),
             channel: channel.to_owned(),
             metadata: envelope.encode(),
-            payload: record.payload.raw().into(),
+            payload: record.payload.as_bytes().into(),
             due_ms: None,
             attempts: 0,
         }

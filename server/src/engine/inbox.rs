@@ -11,7 +11,7 @@ use crate::rt;
 use event_listener::Event;
 use futures::future::{select, Either};
 use hubbub_hub::{AccountId, Batch, Client, Now, Stamp};
-use hubbub_shared::encoding::{Direct, Payload};
+use hubbub_shared::encoding::Direct;
 use hubbub_shared::names::fold;
 use hubbub_shared::refusal::Refusal;
 use hubbub_store::repository::inbox::{self, Message};
@@ -145,10 +145,10 @@ async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc
     let (hub, mut batch) = (&writer.hub, Batch::new(Now::read()));
     let is_queued = is_reader(&client, account)
         && jobs.iter().all(|job| match Message::decode(job) {
-            Ok(Message { from, at_ms, payload, is_json }) => {
-                let payload = if is_json { Payload::Json(&payload) } else { Payload::Text(&payload) };
+            Ok(Message { from, at_ms, payload }) => {
                 let at = Stamp::of(at_ms);
-                let direct = Direct { from: &from, origin: &hub.origin, at: at.as_str(), payload };
+                let direct =
+                    Direct { from: &from, origin: &hub.origin, at: at.as_str(), payload: payload.get() };
                 hub.direct(&client, direct, &mut batch).is_ok()
             }
             Err(error) => {

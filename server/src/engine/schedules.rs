@@ -3,7 +3,7 @@
 use super::{Engine, Queue, Timer, POLL_INTERVAL};
 use hubbub_hub::quota::{exceeded, network, Tenant};
 use hubbub_hub::{memory, Item, Principal};
-use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_PER_TENANT};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
@@ -38,8 +38,8 @@ pub struct Envelope {
     pub from: String,
     /// The identity that it is authorized with.
     pub sender: Sender,
-    /// Whether the payload is JSON.
-    pub is_json: bool,
+    /// How to read the payload.
+    pub kind: PayloadKind,
     /// A JSON object of strings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers: Option<String>,
@@ -95,9 +95,8 @@ impl Schedule {
 
     /// Returns the message.
     pub fn item(&self) -> Item<'_> {
-        let Envelope { is_json, headers, reply, .. } = &self.value;
-        let text = std::str::from_utf8(&self.payload).unwrap_or_default();
-        let payload = if *is_json { Payload::Json(text) } else { Payload::Text(text) };
+        let Envelope { kind, headers, reply, .. } = &self.value;
+        let payload = Payload::new(*kind, &self.payload).unwrap_or(Payload::Text(""));
         Item { payload, headers: headers.as_deref(), reply: reply.as_deref().map(Into::into) }
     }
 

@@ -10,7 +10,7 @@ use crate::services::{Answers, Asked};
 use hubbub_hub::check_size;
 use hubbub_hub::{seconds, Batch, Client, Stamp};
 use hubbub_shared::access::{Kind as About, Right};
-use hubbub_shared::encoding::{Direct, Out, Payload};
+use hubbub_shared::encoding::{Direct, Out};
 use hubbub_shared::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN};
 use hubbub_shared::names::{fold, is_hubs_own, quote, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -223,7 +223,7 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let to = call.command.required("to")?;
     let payload = payload(call.command, "data").ok_or_else(|| call.command.missing("data"))?;
-    check_size(payload.raw(), None, &call.server.hub.limits)?;
+    check_size(payload, None, &call.server.hub.limits)?;
     let is_away = |found: &Result<Found>| match found {
         Err(refusal) => refusal.code == Code::NoSuchClient,
         // Neither a phone's stream nor a script shows them.
@@ -253,29 +253,26 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         let mut nobody = Answers { hub, answers: Vec::new(), missing: Vec::new(), batch: call.batch };
         return sent(here, &mut nobody, &client).map(Outcome::Reply);
     }
-    let (raw, is_json) = (payload.raw().to_owned(), matches!(payload, Payload::Json(_)));
     let fallback =
-        call.server.access.is_account(account).then(|| (account.to_owned(), raw.clone(), once.clone()));
+        call.server.access.is_account(account).then(|| (account.to_owned(), payload.to_buf(), once.clone()));
     let question = Question::Direct(DirectFrom {
         to: name,
         from: from.to_owned(),
         from_id: client.id.to_string(),
         at_ms: call.batch.now.unix_ms,
-        payload: raw,
-        is_json,
+        payload: payload.to_buf(),
         once,
     });
     let collect = move |mut from: Answers<'_>| sent(here, &mut from, &client);
-    let Some((account, raw, once)) = fallback else { return ask(call.asker(), &question, there, collect) };
+    let Some((account, payload, once)) = fallback else {
+        return ask(call.asker(), &question, there, collect);
+    };
     let within = question.deadline(call.server.cluster.peer_timeout);
     ask_then(call.asker(), &question, there, within, collect, move |asker, sent| match sent {
         // The account's connections on other servers have gone, or none of them receives direct messages.
-        Err(refusal) if matches!(refusal.code, Code::NotAllowed | Code::NoSuchClient) => offline::store(
-            asker,
-            &account,
-            if is_json { Payload::Json(&raw) } else { Payload::Text(&raw) },
-            once,
-        ),
+        Err(refusal) if matches!(refusal.code, Code::NotAllowed | Code::NoSuchClient) => {
+            offline::store(asker, &account, payload.get(), once)
+        }
         sent => sent.map(Outcome::Reply),
     })
 }

@@ -8,6 +8,7 @@ use crate::translate::{Draft, Naming};
 use hubbub_hub::buffers::Received;
 use hubbub_hub::{Batch, Client, CommitReceipt, Item, Published};
 use hubbub_shared::access::{Kind, Right};
+use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::reply::{Done, Reply};
 use std::borrow::Cow;
@@ -72,7 +73,9 @@ impl<'b> Run<'b> {
             [only] => &[only.item()],
             all => &all.iter().map(Draft::item).collect::<Vec<_>>(),
         };
-        let is_inside = |draft: &Draft<'_>| matches!(draft.payload, Cow::Borrowed(_));
+        let is_inside = |draft: &Draft<'_>| {
+            matches!(draft.payload, PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_)))
+        };
         let received = self.received.filter(|_| self.drafts.iter().all(is_inside));
         server.publish(caller, grant, Messages { items, echo, received, receipt }, Vec::new, batch)
     }

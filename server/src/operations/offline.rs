@@ -39,18 +39,13 @@ pub(super) fn store(
     if idempotency_key.as_deref().is_some_and(|key| hub.has_direct_key(key, now.instant)) {
         return Ok(Outcome::Reply(reply));
     }
-    if payload.raw().len() > MAX_BYTES {
+    if payload.len() > MAX_BYTES {
         return Err(over_quota(to));
     }
 
     let serial = server.access.records().account(to).ok_or_else(|| deleted(to))?.serial;
     let (sender, capacity) = (server.tenant_of(caller), hub.limits.max_memory / MEMORY_SHARE);
-    let message = Message {
-        from: caller.name.to_string(),
-        at_ms: now.unix_ms,
-        payload: payload.raw().to_owned(),
-        is_json: matches!(payload, Payload::Json(_)),
-    };
+    let message = Message { from: caller.name.to_string(), at_ms: now.unix_ms, payload: payload.to_buf() };
     let (name, key) = (to.to_owned(), idempotency_key.clone());
     let transaction = engine.store.transact(move |sql| {
         lock_hub(sql)?;
@@ -59,7 +54,7 @@ pub(super) fn store(
         if key.as_deref().map(|key| queue::get(sql, id, key)).transpose()?.flatten().is_some() {
             return Ok(Ok(()));
         }
-        if !fits(inbox::usage(sql, id, sender.id)?, sender, message.payload.len(), capacity) {
+        if !fits(inbox::usage(sql, id, sender.id)?, sender, message.payload.get().len(), capacity) {
             return Ok(Err(over_quota(&name)));
         }
         inbox::push(sql, id, sender.id, key.as_deref(), &message).map(Ok)

@@ -250,7 +250,7 @@ impl Server {
         batch: &mut Batch,
     ) -> Result<Receipt, Refusal> {
         let grant = self.authorize(caller, channel, batch.now)?;
-        check_size(item.payload.raw(), item.headers, &self.hub.limits)?;
+        check_size(item.payload, item.headers, &self.hub.limits)?;
         self.publish_authorized(&grant.channel, &caller.name, item, completes, batch)
     }
 
@@ -310,11 +310,9 @@ impl Server {
         // Authorizing has a cost too, which only the clock shows.
         batch.ran_command();
         let Messages { items, echo, received, receipt } = messages;
-        items.iter().try_for_each(|item| check_size(item.payload.raw(), item.headers, &self.hub.limits))?;
+        items.iter().try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {
-            item.payload.raw().len()
-                + item.headers.map_or(0, str::len)
-                + item.reply.as_deref().map_or(0, str::len)
+            item.payload.len() + item.headers.map_or(0, str::len) + item.reply.as_deref().map_or(0, str::len)
         };
         let bytes = || items.iter().map(size).sum();
         caller.spend(items.len(), bytes, batch.now)?;

@@ -11,7 +11,7 @@ use hubbub_hub::quota::{network, Tenant};
 use hubbub_hub::{check_size, Batch, Now, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Value;
-use hubbub_shared::encoding::{json, Payload};
+use hubbub_shared::encoding::json;
 use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
@@ -62,7 +62,7 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
         all.insert("sequence".to_owned(), id.to_string().into());
         headers = Some(serde_json::Value::Object(all).to_string());
     }
-    check_size(payload.raw(), headers.as_deref(), &server.hub.limits)?;
+    check_size(payload, headers.as_deref(), &server.hub.limits)?;
     let sender = match caller.principal() {
         Principal::Anonymous => Sender::Address(client.ip()),
         principal => Sender::Principal(principal.clone()),
@@ -74,11 +74,11 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
         created_ms: now_ms,
         from: caller.name.to_string(),
         sender: sender.clone(),
-        is_json: matches!(payload, Payload::Json(_)),
+        kind: payload.kind(),
         headers,
         reply: command.text("reply")?.map(|reply| channel_str(&reply).map(str::to_owned)).transpose()?,
     };
-    let new = Schedule::new(&server.key_scope(caller), channel, envelope, payload.raw().into());
+    let new = Schedule::new(&server.key_scope(caller), channel, envelope, payload.as_bytes().into());
 
     let (schedules, access, tenant) = (server.schedules()?.clone(), server.access.clone(), client.tenant());
     let commit = async move {

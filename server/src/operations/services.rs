@@ -47,7 +47,7 @@ impl Server {
     /// Sends a request of a caller who may use the service.
     fn send_request(&self, caller: &Caller, request: &NewRequest<'_>, batch: &mut Batch) -> Result<()> {
         self.require_admitted(caller.client.as_ref())?;
-        caller.spend(1, || request.payload.raw().len(), batch.now)?;
+        caller.spend(1, || request.payload.len(), batch.now)?;
         self.services.request(&self.hub, caller.client()?, request, batch)
     }
 }

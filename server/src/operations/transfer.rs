@@ -78,7 +78,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     messages.iter().try_for_each(|message| check(message, latest))?;
     for message in &messages {
         let headers = message.headers.as_ref().and_then(|headers| serde_json::to_string(headers).ok());
-        check_size(message.data.get(), headers.as_deref(), &server.hub.limits)?;
+        check_size(message.to_ref(None).payload, headers.as_deref(), &server.hub.limits)?;
     }
 
     // A channel that is not permanent could be evicted, together with its stored messages.

@@ -291,7 +291,7 @@ impl Session {
             Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?),
         };
         // Checked early, so that an oversized message does not fail the rest of its run.
-        check_size(payload.raw(), headers, &server.hub.limits)?;
+        check_size(payload, headers, &server.hub.limits)?;
         let reply = if command.values[REPLY].is_some() { command.text("reply")? } else { None };
         if let Some(reply) = &reply {
             channel_str(reply)?;
@@ -358,7 +358,7 @@ impl Session {
             }
             (payload, grant)
         };
-        if check_size(payload.raw(), None, &server.hub.limits).is_err() {
+        if check_size(payload, None, &server.hub.limits).is_err() {
             return false;
         }
         if let Some(grant) = grant {

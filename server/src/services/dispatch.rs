@@ -131,7 +131,7 @@ impl Dispatch {
         match provider {
             Provider::Client(client, alias) => {
                 let (id, service) = (format!("{id:x}"), alias.as_ref().unwrap_or(&request.service));
-                let request = Out::Request(&id, service, request.from.as_str(), request.payload());
+                let request = Out::Request(&id, service, request.from.as_str(), request.payload.get());
                 hub.tell(&client, &request, 1, batch);
             }
             Provider::Server(server) => {
@@ -139,7 +139,7 @@ impl Dispatch {
                     id,
                     service: &request.service,
                     from: request.from.as_str(),
-                    payload: request.payload(),
+                    payload: request.payload.get(),
                     within: deadline.saturating_duration_since(batch.now.instant),
                 };
                 let remote: Arc<dyn Remote> = server.clone();
@@ -158,12 +158,11 @@ impl Dispatch {
     ) {
         let What::Request(request) = &mut pending.what else { return };
         request.tried.push(POOL);
-        let (payload, is_json, limits) = (request.payload.clone(), request.is_json, hub.limits.clone());
+        let (payload, limits) = (request.payload.clone(), hub.limits.clone());
         let work = move |cancelled: &Cancelled| {
-            let payload = if is_json { Payload::Json(&payload) } else { Payload::Text(&payload) };
-            (builtin.answer)(&Task { payload, limits: &limits, cancelled })
+            (builtin.answer)(&Task { payload: payload.get(), limits: &limits, cancelled })
         };
-        let task = Task::new(request.payload(), &hub.limits);
+        let task = Task::new(request.payload.get(), &hub.limits);
         let turn = Turn { caller: request.turn, is_long: (builtin.effort)(&task) == Effort::Long };
         let (id, pending) = self.pending.add(pending);
         match (self.pool.submit(turn, id, work), &mut pending.what) {

@@ -227,7 +227,7 @@ impl Services {
         batch: &mut Batch,
     ) -> Result<(), Refusal> {
         let NewRequest { payload, within, re, turn, .. } = *request;
-        check_size(payload.raw(), None, &hub.limits)?;
+        check_size(payload, None, &hub.limits)?;
         let name = check_name(request.service)?;
         if let Some(key) = request.once {
             let deadline = batch.now.instant + within;
@@ -254,7 +254,7 @@ impl Services {
                 return Ok(());
             }
         }
-        let weight = REQUEST_WEIGHT + payload.raw().len() as u64;
+        let weight = REQUEST_WEIGHT + payload.len() as u64;
         // The pending requests of a caller may take as much memory as its outbox.
         let pending = caller.pending_bytes.load(Ordering::Relaxed) + weight;
         if !memory::may_hold(pending as usize) {
@@ -285,8 +285,7 @@ impl Services {
             what: What::Request(Request {
                 from,
                 service: service.clone(),
-                payload: payload.raw().into(),
-                is_json: matches!(payload, Payload::Json(_)),
+                payload: payload.to_buf().into(),
                 weight,
                 _lease: lease,
                 turn: if tenant.is_limited() { tenant.id } else { turn.unwrap_or(caller.key) },
@@ -377,7 +376,7 @@ impl Services {
         hub: &Hub,
         batch: &mut Batch,
     ) -> Result<(), Refusal> {
-        check_size(answer.map_or_else(|error| error, Payload::raw), None, &hub.limits)?;
+        check_size(answer.unwrap_or_else(Payload::Text), None, &hub.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
         let mut dispatch = self.dispatch.lock();
         let Some(pending) = id.and_then(|id| dispatch.pending.take(id, provider.key)) else {

@@ -6,7 +6,7 @@ use super::pool::Ticket;
 use super::RemoteServer;
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{Batch, Client, Hub, PendingCommand};
-use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::limits::MAX_REQUESTS_LEFT;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::Refusal;
@@ -68,9 +68,7 @@ pub struct Request {
     /// The service.
     pub service: Arc<str>,
     /// Kept for the next provider in case this one goes.
-    pub payload: Arc<str>,
-    /// Whether the payload is JSON or text.
-    pub is_json: bool,
+    pub payload: Arc<PayloadBuf<'static>>,
     /// How much it counts towards the caller's limit.
     pub weight: u64,
     /// The charge of `weight` to the quota of the caller's tenant.
@@ -83,17 +81,6 @@ pub struct Request {
     pub once: Option<Box<str>>,
     /// The work in the pool, if the service is built in. Dropping it cancels the work.
     pub ticket: Option<Ticket>,
-}
-
-impl Request {
-    /// The payload.
-    pub fn payload(&self) -> Payload<'_> {
-        if self.is_json {
-            Payload::Json(&self.payload)
-        } else {
-            Payload::Text(&self.payload)
-        }
-    }
 }
 
 /// A question to several servers.

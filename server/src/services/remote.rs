@@ -357,8 +357,7 @@ impl Services {
             what: What::Request(Request {
                 from,
                 service: service.into(),
-                payload: payload.raw().into(),
-                is_json: matches!(payload, Payload::Json(_)),
+                payload: payload.to_buf().into(),
                 weight: 0,
                 _lease: Default::default(),
                 turn: server.key(),
@@ -383,7 +382,7 @@ impl Services {
             let mut dispatch = self.dispatch.lock();
             let Some(pending) = dispatch.pending.get(id, server) else { return };
             if let What::Question(question) = &mut pending.what {
-                question.answers.push(result.map(|answer| answer.raw().to_owned()));
+                question.answers.push(result.map(|answer| answer.to_str().into_owned()));
                 dispatch.pending.settle(id, server).map(|pending| (pending, Ok(Payload::Json("null"))))
             } else {
                 let Some(pending) = dispatch.pending.take(id, server) else { return };

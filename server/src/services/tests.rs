@@ -17,8 +17,8 @@ pub(super) const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "test.stand-in",
         about: "the hub's own",
-        effort: |task| if task.payload.raw().len() < 3 { Effort::Inline } else { Effort::Long },
-        answer: |task| Ok(format!("\"own {}\"", task.payload.raw())),
+        effort: |task| if task.payload.len() < 3 { Effort::Inline } else { Effort::Long },
+        answer: |task| Ok(format!("\"own {}\"", task.payload.to_str())),
         replaceable: true,
     },
     Builtin {

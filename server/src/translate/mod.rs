@@ -9,20 +9,23 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_hub::Item;
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::encoding::scan::{string, Scanner};
-use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::{Payload, PayloadBuf, PayloadKind};
 use hubbub_shared::limits::MAX_HEADERS;
 use hubbub_shared::refusal::{Code, Refusal};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
 
 /// The header of a payload that is not UTF-8. ntfy's apps know it too.
 const BASE64: (&str, &str) = ("encoding", "base64");
+/// The headers of a message that has only that one.
+pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
 
 /// A message in the hub's form.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Draft<'a> {
-    /// The payload, as text.
-    pub payload: Cow<'a, str>,
+    /// The payload. It is serialized as text.
+    #[serde(serialize_with = "serialize_text", deserialize_with = "deserialize_text")]
+    pub payload: PayloadBuf<'a>,
     /// Headers: a JSON object of strings.
     pub headers: Option<Cow<'a, str>>,
     /// The channel to reply to.
@@ -33,17 +36,17 @@ impl<'a> Draft<'a> {
     /// A message of any bytes.
     #[inline]
     pub fn new(payload: &'a [u8], mut headers: Headers<'_>, reply: Option<Cow<'a, str>>) -> Self {
-        let payload = simdutf8::basic::from_utf8(payload).map(Cow::Borrowed).unwrap_or_else(|_| {
+        let payload = Payload::new(PayloadKind::Text, payload).unwrap_or_else(|| {
             headers.set(BASE64.0, BASE64.1);
-            BASE64_STANDARD.encode(payload).into()
+            Payload::Bytes(payload)
         });
-        Draft { payload, headers: headers.finish().map(Cow::Owned), reply }
+        Draft { payload: payload.into(), headers: headers.finish().map(Cow::Owned), reply }
     }
 
     /// Copies a message of the hub.
     pub fn of(item: &Item<'_>) -> Draft<'static> {
         Draft {
-            payload: text(item.payload),
+            payload: item.payload.into(),
             headers: item.headers.map(Into::into),
             reply: item.reply.clone(),
         }
@@ -57,37 +60,51 @@ impl<'a> Draft<'a> {
             each_header(headers, |name, value| is_base64 |= (name, value) == BASE64);
         }
         let payload = if is_base64 {
-            BASE64_STANDARD.encode(payload)
+            PayloadBuf::Bytes(payload.into())
         } else {
-            String::from_utf8(payload).unwrap_or_else(|text| String::from_utf8_lossy(text.as_bytes()).into())
+            let text = String::from_utf8(payload)
+                .unwrap_or_else(|text| String::from_utf8_lossy(text.as_bytes()).into());
+            PayloadBuf::Text(text.into())
         };
-        Draft { payload: payload.into(), headers: headers.map(Cow::Owned), reply: reply.map(Cow::Owned) }
+        Draft { payload, headers: headers.map(Cow::Owned), reply: reply.map(Cow::Owned) }
     }
 
     /// Returns the bytes that were published, without Base64.
     pub fn stored_payload(&self) -> Cow<'_, [u8]> {
         let headers = self.headers.as_deref().filter(|headers| headers.contains(BASE64.1));
-        unpack(Payload::Text(&self.payload), headers, |_, _| {})
+        unpack(self.payload.get(), headers, |_, _| {})
     }
 
     /// As the hub publishes it.
     #[inline]
     pub fn item(&self) -> Item<'_> {
         let reply = self.reply.as_deref().map(Cow::Borrowed);
-        Item { payload: Payload::Text(&self.payload), headers: self.headers.as_deref(), reply }
+        Item { payload: self.payload.get(), headers: self.headers.as_deref(), reply }
     }
 
     /// The same without anything borrowed.
     pub fn into_owned(self) -> Draft<'static> {
         let own = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
-        Draft { payload: own(self.payload), headers: self.headers.map(own), reply: self.reply.map(own) }
+        Draft {
+            payload: self.payload.into_owned(),
+            headers: self.headers.map(own),
+            reply: self.reply.map(own),
+        }
     }
 
     /// Its size in bytes.
     pub fn bytes(&self) -> usize {
-        self.payload.len()
+        self.payload.get().len()
             + [&self.headers, &self.reply].into_iter().flatten().map(|text| text.len()).sum::<usize>()
     }
+}
+
+fn serialize_text<S: Serializer>(payload: &PayloadBuf<'_>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&payload.get().to_text())
+}
+
+fn deserialize_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PayloadBuf<'static>, D::Error> {
+    Ok(PayloadBuf::Text(String::deserialize(deserializer)?.into()))
 }
 
 /// Collects the headers of a message.
@@ -144,15 +161,6 @@ pub fn publishers_name(name: &str) -> Option<&str> {
     }
 }
 
-/// A payload as programs without JSON want it: a JSON string is its text.
-#[inline]
-pub fn text(payload: Payload<'_>) -> Cow<'_, str> {
-    match payload {
-        Payload::Text(text) => Cow::Borrowed(text),
-        Payload::Json(raw) => string(raw).unwrap_or(Cow::Borrowed(raw)),
-    }
-}
-
 /// Calls `each` with the name and the value of every header.
 pub fn each_header(headers: &str, mut each: impl FnMut(&str, &str)) {
     // They were checked when they were published.
@@ -164,22 +172,29 @@ pub fn each_header(headers: &str, mut each: impl FnMut(&str, &str)) {
     });
 }
 
-/// The bytes that were published. Calls `each` for the other headers.
+/// Returns the bytes that were published, and decodes them if they came as Base64 text. Calls `each` for the other headers.
 #[inline]
 pub fn unpack<'a>(
     payload: Payload<'a>,
     headers: Option<&str>,
     mut each: impl FnMut(&str, &str),
 ) -> Cow<'a, [u8]> {
-    let mut bytes = match text(payload) {
-        Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
-        Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+    let mut bytes = match payload {
+        Payload::Json(_) => match payload.to_text() {
+            Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+            Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+        },
+        _ => Cow::Borrowed(payload.as_bytes()),
     };
     if let Some(headers) = headers {
         each_header(headers, |name, value| {
-            match ((name, value) == BASE64).then(|| BASE64_STANDARD.decode(&bytes)) {
-                Some(Ok(decoded)) => bytes = decoded.into(),
-                _ => each(name, value),
+            if (name, value) != BASE64 {
+                each(name, value);
+            } else if payload.kind() != PayloadKind::Bytes {
+                match BASE64_STANDARD.decode(&bytes) {
+                    Ok(decoded) => bytes = decoded.into(),
+                    Err(_) => each(name, value),
+                }
             }
         });
     }

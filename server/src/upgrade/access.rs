@@ -7,6 +7,7 @@ use crate::access::records::{Account, Ban, Changes, Token, EVERYONE};
 use crate::access::AclCache;
 use crate::store::acl;
 use hubbub_shared::access::{Access, Subject};
+use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::fold;
 use hubbub_store::repository::{inbox, queue};
 use hubbub_store::{Error, Row, Sql, Transaction};
@@ -128,7 +129,15 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
             ("ban", None, _) => Record::Ban(name, None),
             ("inbox", Some(Entry::Message { from, sender, payload, is_json }), _) => message(Some((
                 sender.parse().unwrap_or(0),
-                inbox::Message { from, at_ms, payload, is_json },
+                inbox::Message {
+                    from,
+                    at_ms,
+                    payload: if is_json {
+                        PayloadBuf::Json(payload.into())
+                    } else {
+                        PayloadBuf::Text(payload.into())
+                    },
+                },
             )))?,
             ("inbox", None, _) => message(None)?,
             (_, None, _) => Record::Ignored,

@@ -2,6 +2,7 @@
 
 use crate::engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::Principal;
+use hubbub_shared::encoding::PayloadKind;
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
@@ -38,7 +39,7 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
         created_ms: row.get(3)?,
         sender: principal.map_or_else(|| Sender::Name(from.clone()), Sender::Principal),
         from,
-        is_json: row.get(7)?,
+        kind: if row.get(7)? { PayloadKind::Json } else { PayloadKind::Text },
         headers: row.get(9)?,
         reply: row.get(10)?,
     };

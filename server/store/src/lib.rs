@@ -19,7 +19,7 @@
 //! transaction.commit()?;
 //!
 //! let page = database.reader()?.newest("ops", Range::ALL, 10, 1 << 20)?;
-//! assert_eq!(page.iter().map(|(_, record)| record.payload.raw()).collect::<Vec<_>>(), ["hello"]);
+//! assert_eq!(page.iter().map(|(_, record)| record.payload.to_str()).collect::<Vec<_>>(), ["hello"]);
 //! # assert_eq!(seq, 1);
 //! # Ok(())
 //! # }
@@ -81,7 +81,7 @@ impl Record<'_> {
     pub fn bytes(&self) -> u64 {
         let others = [Some(self.from), self.headers, self.reply];
         let others: usize = others.iter().flatten().map(|text| text.len()).sum();
-        (self.payload.raw().len() + others) as u64
+        (self.payload.len() + others) as u64
     }
 }
 

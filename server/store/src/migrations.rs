@@ -19,6 +19,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/010_replay.sql"),
     include_str!("../migrations/011_retention.sql"),
     include_str!("../migrations/012_staging.sql"),
+    include_str!("../migrations/013_bytes.sql"),
     // Append here.
 ];
 

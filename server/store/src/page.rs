@@ -1,7 +1,9 @@
 //! Messages copied out of the database, in one buffer. Filled by every [`crate::Reader`].
 
 use crate::{Payload, Record};
+use hubbub_shared::encoding::PayloadKind;
 use std::convert::Infallible;
+use std::ops::Range;
 
 /// A pattern replay scans this many times the messages of a page by place, before it resorts to the index of each channel.
 pub(crate) const SCAN_FACTOR: usize = 4;
@@ -16,6 +18,8 @@ pub(crate) fn is_dense(places: usize, most: usize) -> bool {
 pub struct Page {
     entries: Vec<Entry>,
     texts: String,
+    /// The payloads that are not text.
+    bytes: Vec<u8>,
     channels: Vec<Box<str>>,
     /// With a number that the reader knows them by. A page has few.
     origins: Vec<(i64, Box<str>, Option<u16>)>,
@@ -31,11 +35,13 @@ struct Entry {
     at_ms: i64,
     channel: u32,
     origin: u32,
-    is_json: bool,
+    kind: PayloadKind,
     /// Where its texts begin.
     start: usize,
-    /// Their lengths: publisher, headers, reply, payload.
-    lengths: [Option<usize>; 4],
+    /// Their lengths: publisher, headers, reply.
+    lengths: [Option<usize>; 3],
+    /// Its payload, in `bytes` or `texts` according to `kind`.
+    payload: Range<usize>,
 }
 
 /// A message as its row has it.
@@ -45,9 +51,34 @@ pub(crate) struct Found<'a> {
     pub at_ms: i64,
     /// The number of the origin.
     pub origin: i64,
-    pub is_json: bool,
-    /// Its publisher, headers, reply and payload.
-    pub texts: [Option<&'a str>; 4],
+    /// Its publisher, headers and reply.
+    pub texts: [Option<&'a str>; 3],
+    pub payload: Payload<'a>,
+}
+
+impl Found<'_> {
+    /// Returns the bytes that it takes in a page.
+    pub fn len(&self) -> usize {
+        self.payload.len() + self.texts.iter().flatten().map(|text| text.len()).sum::<usize>()
+    }
+}
+
+/// Restores a payload from the columns `is_json`, `payload` and `payload_bytes`.
+pub(crate) fn from_columns<'a>(is_json: bool, text: &'a str, bytes: Option<&'a [u8]>) -> Payload<'a> {
+    match bytes {
+        Some(bytes) => Payload::Bytes(bytes),
+        None if is_json => Payload::Json(text),
+        None => Payload::Text(text),
+    }
+}
+
+/// The inverse of [`from_columns`].
+pub(crate) fn to_columns(payload: Payload<'_>) -> (bool, &str, Option<&[u8]>) {
+    match payload {
+        Payload::Text(text) => (false, text, None),
+        Payload::Json(raw) => (true, raw, None),
+        Payload::Bytes(bytes) => (false, "", Some(bytes)),
+    }
 }
 
 impl Page {
@@ -106,8 +137,8 @@ impl Page {
             seq,
             at_ms,
             origin: known.unwrap_or(self.origins.len()) as i64,
-            is_json: matches!(payload, Payload::Json(_)),
-            texts: [Some(from), headers, reply, Some(payload.raw())],
+            texts: [Some(from), headers, reply],
+            payload,
         };
         let channel = self.add_channel(channel);
         let Ok(_) = self
@@ -116,12 +147,16 @@ impl Page {
 
     fn record(&self, entry: &Entry) -> Record<'_> {
         let mut at = entry.start;
-        let [from, headers, reply, payload] = entry.lengths.map(|length| {
+        let [from, headers, reply] = entry.lengths.map(|length| {
             let text = length.map(|length| &self.texts[at..at + length]);
             at += length.unwrap_or_default();
             text
         });
-        let payload = payload.unwrap_or_default();
+        let payload = match entry.kind {
+            PayloadKind::Text => Payload::Text(&self.texts[entry.payload.clone()]),
+            PayloadKind::Json => Payload::Json(&self.texts[entry.payload.clone()]),
+            PayloadKind::Bytes => Payload::Bytes(&self.bytes[entry.payload.clone()]),
+        };
         let (_, origin, server) = &self.origins[entry.origin as usize];
         Record {
             place: entry.place,
@@ -130,7 +165,7 @@ impl Page {
             server: *server,
             at_ms: entry.at_ms,
             from: from.unwrap_or_default(),
-            payload: if entry.is_json { Payload::Json(payload) } else { Payload::Text(payload) },
+            payload,
             headers,
             reply,
         }
@@ -144,7 +179,8 @@ impl Page {
 
     /// Whether one more message with so many bytes stays within the limits. The first one always does.
     pub(crate) fn has_room(&self, length: usize, most: usize, bytes: usize) -> bool {
-        self.entries.len() < most && (self.entries.is_empty() || self.texts.len() + length <= bytes)
+        self.entries.len() < most
+            && (self.entries.is_empty() || self.texts.len() + self.bytes.len() + length <= bytes)
     }
 
     /// Adds a message, unless it is beyond the limits. Returns whether it was added. `name` finds the name of an origin, and
@@ -156,8 +192,7 @@ impl Page {
         (most, bytes): (usize, usize),
         name: impl FnOnce() -> Result<(Box<str>, Option<u16>), E>,
     ) -> Result<bool, E> {
-        let length = found.texts.iter().flatten().map(|text| text.len()).sum();
-        if !self.has_room(length, most, bytes) {
+        if !self.has_room(found.len(), most, bytes) {
             self.has_more = true;
             return Ok(false);
         }
@@ -172,7 +207,17 @@ impl Page {
         };
         let start = self.texts.len();
         found.texts.iter().flatten().for_each(|text| self.texts.push_str(text));
-        let Found { place, seq, at_ms, is_json, .. } = *found;
+        let Found { place, seq, at_ms, payload, .. } = *found;
+        let end = match payload {
+            Payload::Text(text) | Payload::Json(text) => {
+                self.texts.push_str(text);
+                self.texts.len()
+            }
+            Payload::Bytes(bytes) => {
+                self.bytes.extend_from_slice(bytes);
+                self.bytes.len()
+            }
+        };
         let lengths = found.texts.map(|text| text.map(str::len));
         self.entries.push(Entry {
             place,
@@ -180,9 +225,10 @@ impl Page {
             at_ms,
             channel,
             origin: origin as u32,
-            is_json,
+            kind: payload.kind(),
             start,
             lengths,
+            payload: end - payload.len()..end,
         });
         Ok(true)
     }

@@ -4,7 +4,6 @@
 use crate::people::Kind;
 use crate::world::{trace, World};
 use hubbub_server::cluster::frame::Run;
-use hubbub_shared::encoding::Payload;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use uuid::Uuid;
@@ -43,7 +42,7 @@ impl World {
     pub fn check_run(&self, run: &Run<'_>, from_boot: u64) {
         assert!(!run.channel.starts_with('$'), "{} was sent between servers", run.channel);
         for item in &run.items {
-            let (Payload::Json(raw) | Payload::Text(raw)) = item.payload;
+            let raw = &*item.payload.to_str();
             let data: Value = serde_json::from_str(raw).expect("what was published");
             let publisher = data["p"].as_u64().expect("a publisher") as usize;
             let boot = self.people[publisher].boot;

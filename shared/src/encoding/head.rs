@@ -158,6 +158,7 @@ mod tests {
         let data = match payload {
             Payload::Text(text) => Value::Text(text),
             Payload::Json(raw) => Value::Json(raw),
+            Payload::Bytes(_) => unreachable!("the native encodings carry text"),
         };
         assert_eq!((full.verb.op, full.id), (Op::Publish, None));
         assert_eq!(full.text("channel").expect("a text").as_deref(), Some(name));
@@ -201,7 +202,7 @@ mod tests {
         head.learn_key(first.as_bytes(), &command);
         let next = |line: &str| {
             let found = head.payload_elsewhere(Encoding::Json, line.as_bytes(), |key| Some(key.to_owned()));
-            found.map(|(payload, key)| (payload.raw().to_owned(), key))
+            found.map(|(payload, key)| (payload.to_str().into_owned(), key))
         };
         assert_eq!(next(&line("k-2", "[2]")), Some(("[2]".to_owned(), "k-2".to_owned())));
         assert_eq!(next(&line("k-2", r#"2,"repeat":true"#)), None);

@@ -157,6 +157,7 @@ pub fn push_spaced(raw: &str, out: &mut Vec<u8>) {
 pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
         Payload::Text(text) => push_json_string(text, out),
+        Payload::Bytes(_) => push_json_string(&payload.to_str(), out),
         // In valid JSON a raw line feed is white space between tokens. Only frames can contain one.
         Payload::Json(raw) if !raw.starts_with('"') && has_line_feed(raw) => {
             push_set(raw, b",", b":", out);

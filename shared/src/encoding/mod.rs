@@ -5,6 +5,7 @@ pub mod escape;
 mod head;
 pub mod json;
 pub mod lossy;
+mod payload;
 pub mod scan;
 pub mod text;
 
@@ -16,6 +17,7 @@ use crate::reply::Reply;
 
 pub use head::Head;
 pub use json::Misread;
+pub use payload::{Payload, PayloadBuf, PayloadKind};
 
 /// The encoding of a connection. The first byte decides it, for the whole connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -27,25 +29,6 @@ pub enum Encoding {
     Json = 1,
     /// A big-endian length of four bytes, then that many bytes of JSON.
     Frame = 2,
-}
-
-/// A payload as it was written: text, or JSON that the scanner has accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Payload<'a> {
-    /// Text that is not JSON. The other encodings write it as a JSON string.
-    Text(&'a str),
-    /// One valid JSON value.
-    Json(&'a str),
-}
-
-impl<'a> Payload<'a> {
-    /// As it was written.
-    #[inline]
-    pub fn raw(self) -> &'a str {
-        match self {
-            Payload::Text(text) | Payload::Json(text) => text,
-        }
-    }
 }
 
 /// A channel message, ready to be encoded.
@@ -208,8 +191,8 @@ impl Encoding {
         }
     }
 
-    /// Appends a message without its payload, and returns the offset in `out` at which the payload belongs.
-    pub fn push_around(self, message: &MessageRef<'_>, payload: &str, out: &mut Vec<u8>) -> usize {
+    /// Appends a message without its payload of `length` bytes, and returns the offset in `out` at which the payload belongs.
+    pub fn push_around(self, message: &MessageRef<'_>, length: usize, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         match self {
             Encoding::Text => text::push_before_payload(message, out),
@@ -228,7 +211,7 @@ impl Encoding {
             }
             Encoding::Frame => {
                 json::push_after_payload(message, out);
-                set_frame_length(out, start, payload.len());
+                set_frame_length(out, start, length);
             }
         }
         at
@@ -453,7 +436,7 @@ mod tests {
                 let (mut whole, mut around) = (Vec::new(), Vec::new());
                 encoding.push_message(&message, &mut whole);
                 if let Some(payload) = encoding.verbatim(payload) {
-                    let at = encoding.push_around(&message, payload, &mut around);
+                    let at = encoding.push_around(&message, payload.len(), &mut around);
                     around.splice(at..at, payload.bytes());
                     prop_assert_eq!(String::from_utf8_lossy(&around), String::from_utf8_lossy(&whole));
                 }

@@ -142,6 +142,7 @@ fn flag<'a>(verb: &'static Verb, word: &'a str) -> Option<(usize, &'a str)> {
 pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
         Payload::Text(text) => push_shown(text, out),
+        Payload::Bytes(_) => push_shown(&payload.to_str(), out),
         Payload::Json(raw) => match json::string(raw) {
             Some(text) => push_shown(&text, out),
             None => push_shown(&json::compact(raw), out),
@@ -153,6 +154,7 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
 pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
     let shown = match payload {
         Payload::Text(text) => Cow::Borrowed(text),
+        Payload::Bytes(_) => return None,
         Payload::Json(raw) => json::string(raw).unwrap_or_else(|| json::compact(raw)),
     };
     match shown {

@@ -2,7 +2,8 @@
 
 use crate::PORTS;
 use hubbub_tests::brokers::{packet, text, Connect, Nats};
-use hubbub_tests::{Cluster, Encoding, Hub};
+use hubbub_tests::cluster::wait_one_hub;
+use hubbub_tests::{wait, Cluster, Disk, Encoding, Hub};
 use serde_json::json;
 
 #[test]
@@ -50,6 +51,39 @@ fn headers_replies_and_any_bytes_cross() {
     let event = native.event();
     assert_eq!((event.get("data"), &event.get("headers")["encoding"]), (&json!("//4="), &json!("base64")));
     assert_eq!(nats.socket.bytes(15), b"MSG a 1 2\r\n\xff\xfe\r\n");
+}
+
+hubbub_tests::on_every_store!(bytes_are_stored_and_forwarded_as_bytes);
+
+/// The payload is large enough to be kept by reference.
+fn bytes_are_stored_and_forwarded_as_bytes(disk: &Disk) {
+    let beta = disk.hub_named("beta").data_dir(&disk.path().join("beta"));
+    let hubs = [disk.hub(), beta]
+        .map(|hub| hub.run_dir(&disk.path().join("run")).args(PORTS).args(["--keep", "durable=1d"]).start());
+    wait_one_hub(&hubs.each_ref(), wait::PATIENCE);
+    let payload = b"\xff\xfe\0".repeat(20_000);
+
+    for channel in ["durable", "live"] {
+        let (mut mqtt, mut nats) = (Connect::default().to(&hubs[0]), Nats::to(&hubs[1], ""));
+        let mut worker = hubs[1].client(Encoding::Json);
+        nats.say(&format!("SUB {channel} 1"));
+        mqtt.subscribe(channel, 0);
+        worker.ask(&format!("subscribe {channel} group=g ack=on")).ok();
+        // Confirmed once the other server knows of all subscriptions here.
+        hubs[1].client(Encoding::Json).ask(&format!("subscribe {channel}")).ok();
+        mqtt.socket.send(packet(0x30, &[&text(channel), b"\0", &payload]));
+
+        let expected = [format!("MSG {channel} 1 60000\r\n").as_bytes(), &payload, b"\r\n"].concat();
+        assert!(nats.socket.bytes(expected.len()) == expected && mqtt.expect(0x30).ends_with(&payload));
+        let history = worker.ask(&format!("history {channel}")).json()["messages"][0].clone();
+        for message in [worker.event().json, history] {
+            assert!(message["data"] == "//4A".repeat(20_000) && message["headers"]["encoding"] == "base64");
+        }
+    }
+    let stored = || {
+        disk.sql("SELECT length(payload), length(payload_bytes) FROM message WHERE headers LIKE '%base64%'")
+    };
+    wait::until("both to be stored", || (stored() == ["0|60000"; 2]).then_some(()));
 }
 
 #[test]

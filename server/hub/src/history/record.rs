@@ -23,7 +23,7 @@ impl Record<'_> {
     pub fn bytes(&self) -> usize {
         let optional = [self.item.headers, self.item.reply.as_deref()];
         self.from.len()
-            + self.item.payload.raw().len()
+            + self.item.payload.len()
             + optional.into_iter().flatten().map(str::len).sum::<usize>()
     }
 }
@@ -45,26 +45,28 @@ const IS_JSON: u8 = 1;
 const IS_SHARED: u8 = 2;
 /// The message was too long. It counts, but cannot be read.
 const IS_MISSING: u8 = 4;
+const IS_BYTES: u8 = 8;
 
 /// The parts of a record, before they are stored.
 pub struct New<'a> {
     header: [u8; HEADER],
-    parts: [&'a str; 4],
+    parts: [&'a [u8]; 4],
 }
 
 impl<'a> New<'a> {
     /// A record. `is_shared` says that the payload is kept by reference.
     #[inline]
     pub fn of(place: u64, at_ms: i64, from: &'a str, item: &'a Item<'_>, is_shared: bool) -> New<'a> {
-        let (payload, json) = match item.payload {
-            Payload::Text(text) => (text, 0),
-            Payload::Json(raw) => (raw, IS_JSON),
+        let (payload, kind) = match item.payload {
+            Payload::Text(text) => (text.as_bytes(), 0),
+            Payload::Json(raw) => (raw.as_bytes(), IS_JSON),
+            Payload::Bytes(bytes) => (bytes, IS_BYTES),
         };
         let parts = [
-            from,
-            if is_shared { "" } else { payload },
-            item.headers.unwrap_or_default(),
-            item.reply.as_deref().unwrap_or_default(),
+            from.as_bytes(),
+            if is_shared { &[] } else { payload },
+            item.headers.unwrap_or_default().as_bytes(),
+            item.reply.as_deref().unwrap_or_default().as_bytes(),
         ];
         // A message is far shorter than 4 GiB.
         let lengths = parts.iter().rev().fold(0u128, |all, part| all << 32 | part.len() as u128);
@@ -72,7 +74,7 @@ impl<'a> New<'a> {
         header[PLACE..AT].copy_from_slice(&place.to_le_bytes());
         header[AT..LENGTHS].copy_from_slice(&at_ms.to_le_bytes());
         header[LENGTHS..FLAGS].copy_from_slice(&lengths.to_le_bytes());
-        header[FLAGS] = json | if is_shared { IS_SHARED } else { 0 };
+        header[FLAGS] = kind | if is_shared { IS_SHARED } else { 0 };
         New { header, parts }
     }
 
@@ -81,7 +83,7 @@ impl<'a> New<'a> {
         let item = Item::new(Payload::Text(""));
         let mut new = New::of(place, at_ms, "", &item, false);
         new.header[FLAGS] = IS_MISSING;
-        New { header: new.header, parts: [""; 4] }
+        New { header: new.header, parts: [&[]; 4] }
     }
 
     /// The bytes of its texts.
@@ -102,7 +104,7 @@ impl<'a> New<'a> {
         out.extend_from_slice(&self.header);
         for part in self.parts {
             if !part.is_empty() {
-                out.extend_from_slice(part.as_bytes());
+                out.extend_from_slice(part);
             }
         }
     }
@@ -155,13 +157,15 @@ impl<'a> Stored<'a> {
         let [from, payload, headers, reply] = lengths(self.bytes).map(|length| {
             let part;
             (part, rest) = rest.split_at(length as usize);
-            text(part)
+            part
         });
-        let payload = self.shared.map_or(payload, |shared| text(&shared.bytes));
+        let payload = self.shared.map_or(payload, |shared| &shared.bytes);
+        let [from, headers, reply] = [from, headers, reply].map(text);
         let item = Item {
-            payload: match self.bytes[FLAGS] & IS_JSON {
-                0 => Payload::Text(payload),
-                _ => Payload::Json(payload),
+            payload: match self.bytes[FLAGS] & (IS_JSON | IS_BYTES) {
+                0 => Payload::Text(text(payload)),
+                IS_JSON => Payload::Json(text(payload)),
+                _ => Payload::Bytes(payload),
             },
             headers: Some(headers).filter(|text| !text.is_empty()),
             reply: Some(reply).filter(|text| !text.is_empty()).map(Into::into),

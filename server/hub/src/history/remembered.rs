@@ -57,7 +57,7 @@ impl Remembered {
         let mut first = Position::default();
         for (n, item) in (0..).zip(items).skip(items.len().saturating_sub(keep.messages)) {
             let (seq, place) = (first_seq + n, first_place + n);
-            let mut shared = publisher.received.and_then(|received| received.share(item.payload.raw()));
+            let mut shared = publisher.received.and_then(|received| received.share(item.payload.as_bytes()));
             let mut new = New::of(place, at_ms, publisher.name, item, shared.is_some());
             let bytes = new.texts() + shared.as_ref().map_or(0, |shared| shared.bytes.len());
             if bytes > keep.bytes {

@@ -24,7 +24,7 @@ fn publish(channels: &ChannelManager, name: &str, texts: &[String]) {
 
 fn read(channels: &ChannelManager, name: &str, since: Since, limit: usize) -> Vec<(u64, String)> {
     let past = channels.find(name).expect("it exists").past(since, limit, &channels.history);
-    past.iter().map(|(seq, record)| (seq, record.item.payload.raw().to_owned())).collect()
+    past.iter().map(|(seq, record)| (seq, record.item.payload.to_str().into_owned())).collect()
 }
 
 fn texts(all: &[(u64, String)]) -> Vec<&str> {

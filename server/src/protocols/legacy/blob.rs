@@ -272,7 +272,7 @@ fn push_bare(what: &Out<'_>, out: &mut Vec<u8>) {
 /// Returns whether there was anything to write.
 fn push(what: &Out<'_>, out: &mut Vec<u8>) -> bool {
     match what {
-        Out::Answered(_, _, answer) => json::push_spaced(answer.raw(), out),
+        Out::Answered(_, _, answer) => json::push_spaced(&answer.to_str(), out),
         Out::Error(_, refusal) | Out::Closing(refusal, ..) => {
             let words: &[u8] = match refusal.code {
                 Code::TooLarge | Code::Timeout => b"value too large to process",

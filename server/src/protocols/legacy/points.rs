@@ -57,7 +57,7 @@ struct Answer<'a> {
 /// Appends the response, if there is one.
 fn push(what: &Out<'_>, out: &mut Vec<u8>) {
     let Out::Answered(_, _, answer) = what else { return };
-    let Some(bytes) = random_bytes(answer.raw()) else { return };
+    let Some(bytes) = random_bytes(&answer.to_str()) else { return };
     out.extend_from_slice(&frame(&bytes));
 }
 

@@ -32,7 +32,7 @@ pub fn draft<'a>(message: &Message<'a>, now_ms: Option<i64>) -> Result<Draft<'a>
     if message.properties.0.iter().all(|(id, _)| *id == TOPIC_ALIAS) && !message.retain {
         if let Ok(text) = simdutf8::basic::from_utf8(message.payload) {
             return Ok(Draft {
-                payload: text.into(),
+                payload: Payload::Text(text).into(),
                 headers: Some(PLAIN[usize::from(message.qos)].into()),
                 reply: None,
             });
@@ -214,8 +214,9 @@ const fn format_of<const IS_V5: bool, const IS_SOCKET: bool>() -> Format {
                 Payload::Text(text)
                     if !IS_SOCKET && message.headers.is_none_or(|headers| PLAIN.contains(&headers)) =>
                 {
-                    Some(text)
+                    Some(text.as_bytes())
                 }
+                Payload::Bytes(bytes) if !IS_SOCKET => Some(bytes),
                 _ => None,
             },
             around: |message, number, _, out| {

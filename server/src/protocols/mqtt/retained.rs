@@ -179,7 +179,7 @@ impl RetainedStore {
         let state = self.state.lock();
         let replaced = state.messages.get(channel).filter(|old| old.owner == owner);
         let growth = size(channel, draft).saturating_sub(replaced.map_or(0, |old| size(channel, &old.draft)));
-        if growth == 0 || draft.payload.is_empty() {
+        if growth == 0 || draft.payload.get().is_empty() {
             return Ok(());
         }
         let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
@@ -190,7 +190,7 @@ impl RetainedStore {
     ///
     /// `publisher` is held until the update is on disk. Without one, it is written behind.
     pub fn set(&self, owner: Tenant, channel: &str, draft: Draft<'_>, publisher: Option<PendingCommand>) {
-        let message = (!draft.payload.is_empty()).then(|| Message::new(draft.into_owned(), owner));
+        let message = (!draft.payload.get().is_empty()).then(|| Message::new(draft.into_owned(), owner));
         let (channel, now, mut state) = (Arc::from(channel), Instant::now(), self.state.lock());
         let is_blind = message.is_none() && !state.messages.contains_key(&channel);
         state.put(&channel, message);

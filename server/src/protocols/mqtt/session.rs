@@ -266,7 +266,7 @@ impl Session {
             return;
         }
         batch.pressed |= bytes > max / 2;
-        batch.worked(STORED / 4 + item.payload.raw().len());
+        batch.worked(STORED / 4 + item.payload.len());
         if self.fence.is_some() {
             let at = batch.now.instant + if entry.hold.is_some() { ACK_WAIT } else { WRITE_BEHIND };
             entry.store_at = Some(at);

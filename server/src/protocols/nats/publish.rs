@@ -11,7 +11,6 @@ use hubbub_hub::{Batch, Handler};
 use hubbub_shared::command::{Command, Verb, MAX_ARGS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::refusal::{Code, Refusal};
-use std::borrow::Cow;
 use std::time::Duration;
 
 /// How long a service may take. NATS clients do not say how long they wait. A guess.
@@ -62,7 +61,7 @@ impl Connection {
         let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
         let draft = Draft::new(publish.payload, read::headers(publish.headers)?, reply);
         // Checked early, so that an oversized message does not fail the rest of its run.
-        check_size(&draft.payload, draft.headers.as_deref(), &server.hub.limits)?;
+        check_size(draft.payload.get(), draft.headers.as_deref(), &server.hub.limits)?;
         let is_alike = |first: &Draft<'_>| first.reply.is_some() == draft.reply.is_some();
         if !run.takes(subject) || !run.drafts.first().is_some_and(is_alike) {
             self.flush(run, server, batch);
@@ -84,9 +83,9 @@ impl Connection {
     /// Handles a message that is for no channel. Returns whether it was one.
     #[inline]
     fn is_for_hub(&self, subject: &str, draft: &Draft<'_>, server: &Server, batch: &mut Batch) -> bool {
-        let text = match draft.payload {
-            Cow::Borrowed(text) => Ok(Payload::Text(text)),
-            Cow::Owned(_) => Err("services of the hub take and return UTF-8"),
+        let text = match draft.payload.get() {
+            Payload::Bytes(_) => Err("services of the hub take and return UTF-8"),
+            text => Ok(text),
         };
         if let Some(id) = subject.strip_prefix(RESPOND) {
             if let Err(refusal) = self.caller.spend(1, || draft.bytes(), batch.now) {

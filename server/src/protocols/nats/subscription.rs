@@ -1,11 +1,11 @@
 //! One subscription of a NATS client, which counts its messages, and the format in which the hub writes to such clients.
 
 use super::services::{Waiting, RESPOND};
-use super::write::{push_around, push_closing, push_error, push_message, push_own, violation};
+use super::write::{bare_payload, push_around, push_closing, push_error, push_message, push_own, violation};
 use crate::translate::SUBJECTS;
 use hubbub_hub::format::Verbatim;
 use hubbub_hub::{Batch, Client, Format, Handler, Take};
-use hubbub_shared::encoding::{MessageRef, Out, Payload};
+use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::reply::Reply;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,12 +17,9 @@ pub static FORMAT: Format = Format {
         push_message(message, itoa::Buffer::new().format(number / 2), number % 2 == 1, out)
     },
     verbatim: Some(Verbatim {
-        payload: |message| match (message.payload, message.headers) {
-            (Payload::Text(text), None) => Some(text),
-            _ => None,
-        },
-        around: |message, number, payload, out| {
-            push_around(message, itoa::Buffer::new().format(number / 2), payload, out)
+        payload: bare_payload,
+        around: |message, number, length, out| {
+            push_around(message, itoa::Buffer::new().format(number / 2), length, out)
         },
     }),
     ..Format::replies_only("nats", push)

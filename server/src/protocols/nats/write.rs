@@ -1,16 +1,16 @@
 //! Writes messages and errors for NATS clients. Pure.
 
 use super::read::STATUS;
-use crate::translate::{publishers_name, unpack, SUBJECTS};
+use crate::translate::{publishers_name, unpack, ONLY_BASE64, SUBJECTS};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::refusal::{Code, Refusal};
 
 /// Appends a message. A client that does not know headers gets none.
 #[inline]
 pub fn push_message(message: &MessageRef<'_>, sid: &str, takes_headers: bool, out: &mut Vec<u8>) {
-    if let (Payload::Text(text), None) = (message.payload, message.headers) {
-        push_head(|out| push_address(message, sid, out), "", text.len(), out);
-        out.extend_from_slice(text.as_bytes());
+    if let Some(payload) = bare_payload(message) {
+        push_head(|out| push_address(message, sid, out), "", payload.len(), out);
+        out.extend_from_slice(payload);
         return out.extend_from_slice(b"\r\n");
     }
     let (mut status, mut lines) = (String::new(), String::new());
@@ -32,6 +32,15 @@ pub fn push_message(message: &MessageRef<'_>, sid: &str, takes_headers: bool, ou
     out.extend_from_slice(b"\r\n");
 }
 
+/// Returns the payload of a message that is written as it is stored, and without headers.
+#[inline]
+pub fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
+    match (message.payload, message.headers) {
+        (Payload::Text(_), None) | (Payload::Bytes(_), Some(ONLY_BASE64)) => Some(message.payload.as_bytes()),
+        _ => None,
+    }
+}
+
 /// Libraries fail on a status that does not begin with a code.
 fn is_status(text: &str) -> bool {
     text.split(' ')
@@ -41,15 +50,15 @@ fn is_status(text: &str) -> bool {
 }
 
 /// Appends a message without headers, and returns where its payload belongs.
-pub fn push_around(message: &MessageRef<'_>, sid: &str, payload: &str, out: &mut Vec<u8>) -> usize {
-    push_head(|out| push_address(message, sid, out), "", payload.len(), out);
+pub fn push_around(message: &MessageRef<'_>, sid: &str, length: usize, out: &mut Vec<u8>) -> usize {
+    push_head(|out| push_address(message, sid, out), "", length, out);
     out.extend_from_slice(b"\r\n");
     out.len() - 2
 }
 
 /// Appends a message of the hub itself. The address is `SUBJECT ID`, and perhaps a subject for the reply.
 pub fn push_own(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
-    let payload = crate::translate::text(payload);
+    let payload = payload.to_text();
     push_head(|out| out.extend_from_slice(address.as_bytes()), headers, payload.len(), out);
     out.extend_from_slice(payload.as_bytes());
     out.extend_from_slice(b"\r\n");

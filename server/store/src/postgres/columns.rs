@@ -32,12 +32,13 @@ columns! {
     /// New messages. One that is there already was saved before its answer was lost, and is not counted again.
     Messages {
         channel: i64, place: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32, is_json: bool, sender: String,
-        headers: Option<String>, reply: Option<String>, payload: String
+        headers: Option<String>, reply: Option<String>, payload: String, payload_bytes: Option<Vec<u8>>
     }
     "WITH added AS (
-        INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload)
+        INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload,
+            payload_bytes)
         SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
-            $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[])
+            $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[])
         ON CONFLICT DO NOTHING RETURNING channel, place, server, seq, origin, at_ms, bytes
     )
     UPDATE hubbub.channel SET last_seq = greatest(last_seq, new.seq), last_place = greatest(last_place, new.place),

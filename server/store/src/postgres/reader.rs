@@ -2,7 +2,7 @@
 
 use super::address::Address;
 use super::connection::Connection;
-use crate::page::{is_dense, Found, SCAN_FACTOR};
+use crate::page::{from_columns, is_dense, Found, SCAN_FACTOR};
 use crate::repository::retention::is_live;
 use crate::{Channel, Error, Expiry, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use std::cell::{Cell, RefCell};
@@ -31,7 +31,7 @@ pub struct PostgresReader {
 macro_rules! columns {
     () => {
         "message.channel, place, seq, message.origin, at_ms, is_json, sender, headers, reply, payload, message.server,
-         origin.name"
+         origin.name, payload_bytes"
     };
 }
 
@@ -173,15 +173,15 @@ impl PostgresReader {
             at_ms: row.get(4),
             // Several servers have messages with the common origin.
             origin: i64::from(origin) << 16 | i64::from(server),
-            is_json: row.get(5),
-            texts: [Some(row.get(6)), row.get(7), row.get(8), Some(row.get(9))],
+            texts: [Some(row.get(6)), row.get(7), row.get(8)],
+            payload: from_columns(row.get(5), row.get(9), row.get(12)),
         };
         let name = || {
             let other = (server != self.server).then_some(server as u16);
             Ok::<_, Infallible>((row.get::<_, &str>(11).into(), other))
         };
         // The statements leave out what follows a message that fills the page alone.
-        page.has_more |= found.texts.iter().flatten().map(|text| text.len()).sum::<usize>() > limits.1;
+        page.has_more |= found.len() > limits.1;
         page.push(&found, channel, limits, name).unwrap_or_else(|never| match never {})
     }
 }

@@ -5,6 +5,7 @@ use super::clean::TRIM;
 use super::columns::{Counts, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
+use crate::page::{from_columns, to_columns};
 use crate::repository::queue::{NewJob, QueueId};
 use crate::{
     Adds, ChannelState, Durability, Error, Kind, Param, Payload, Record, Sql, Taken, ToParam, Transaction,
@@ -294,7 +295,7 @@ impl Transaction for PostgresTransaction<'_> {
             self.position = Some((record.place, true));
         }
         let (origin, server) = (self.origin(record.origin)?, record.server.map_or(self.server, i32::from));
-        let (is_json, payload) = columns(record.payload);
+        let (is_json, payload, payload_bytes) = columns(record.payload);
         let (place, bytes) = (record.place as i64, i32::try_from(record.bytes()).unwrap_or(i32::MAX));
         let known = self.channel(channel)?;
         known.last_place = known.last_place.max(place);
@@ -302,9 +303,21 @@ impl Transaction for PostgresTransaction<'_> {
         known.bytes += i64::from(bytes);
         let (id, seq, at_ms, from) = (known.id, record.seq as i64, record.at_ms, record.from.to_owned());
         let (headers, reply) = (record.headers.map(str::to_owned), record.reply.map(str::to_owned));
-        self.new
-            .messages
-            .push(id, place, server, seq, origin, at_ms, bytes, is_json, from, headers, reply, payload);
+        self.new.messages.push(
+            id,
+            place,
+            server,
+            seq,
+            origin,
+            at_ms,
+            bytes,
+            is_json,
+            from,
+            headers,
+            reply,
+            payload,
+            payload_bytes,
+        );
         Ok(())
     }
 
@@ -423,7 +436,7 @@ impl Transaction for PostgresTransaction<'_> {
             ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
             SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
         for row in self.connection.rows(take, &[&channels, &(most as i64), &(bytes as i64)])? {
-            let payload = if row.get(4) { Payload::Json(row.get(5)) } else { Payload::Text(row.get(5)) };
+            let payload = from_columns(row.get(4), row.get(5), None);
             let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
             each(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
         }
@@ -472,10 +485,10 @@ impl Drop for PostgresTransaction<'_> {
     }
 }
 
-/// Whether the payload is JSON, and its text. PostgreSQL has no texts with the character 0, and JSON can write it.
-fn columns(payload: Payload<'_>) -> (bool, String) {
-    match payload {
-        Payload::Text(text) if text.contains('\0') => (true, serde_json::Value::from(text).to_string()),
-        payload => (matches!(payload, Payload::Json(_)), payload.raw().to_owned()),
+/// Like [`to_columns`]. PostgreSQL's text cannot hold U+0000, so such text is stored as a JSON string.
+fn columns(payload: Payload<'_>) -> (bool, String, Option<Vec<u8>>) {
+    match to_columns(payload) {
+        (false, text, None) if text.contains('\0') => (true, serde_json::Value::from(text).to_string(), None),
+        (is_json, text, bytes) => (is_json, text.to_owned(), bytes.map(<[u8]>::to_vec)),
     }
 }

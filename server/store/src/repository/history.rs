@@ -1,7 +1,8 @@
 //! Reads the history forwards: durable messages by their position, merged with the others.
 
 use super::retention::is_live;
-use crate::{Error, Expiry, Page, Payload, Reader, Record, Sql};
+use crate::page::from_columns;
+use crate::{Error, Expiry, Page, Reader, Record, Sql};
 use hubbub_shared::message_id::MessageId;
 
 /// A page scans at most this many times its number of messages.
@@ -47,14 +48,14 @@ fn read_durable(sql: &mut dyn Sql, query: &Query<'_>, expiry: Expiry) -> Result<
     let (limit, scans) = match names.filter(|names| names.len() <= MAX_INDEXED) {
         Some(names) => {
             // `server + 0` keeps the planner from choosing the index of positions.
-            let select = "SELECT place, octet_length(payload) + coalesce(octet_length(headers), 0), CAST($1 AS TEXT) FROM message
+            let select = "SELECT place, message.bytes, CAST($1 AS TEXT) FROM message
                 WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place > $2 AND server + 0 = 0
                 ORDER BY place LIMIT $3";
             let scan = |name: &&str| sql.query(select, &[name, &position, &(most + 1)]);
             (most + 1, names.iter().map(scan).collect::<Result<_, _>>()?)
         }
         None => {
-            let select = "SELECT place, octet_length(payload) + coalesce(octet_length(headers), 0),
+            let select = "SELECT place, message.bytes,
                     (SELECT name FROM channel WHERE id = message.channel)
                 FROM message WHERE server = 0 AND place > $1 ORDER BY place LIMIT $2";
             (most * SCAN_FACTOR, vec![sql.query(select, &[&position, &(most * SCAN_FACTOR)])?])
@@ -91,12 +92,13 @@ fn read_durable(sql: &mut dyn Sql, query: &Query<'_>, expiry: Expiry) -> Result<
         let select = concat!(
             "SELECT (SELECT name FROM channel WHERE id = message.channel AND ",
             is_live!("$2", "$3"),
-            "), place, seq, (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload, headers, reply
+            "), place, seq, (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload, headers, reply,
+                payload_bytes
             FROM message WHERE server = 0 AND place = ANY($1) ORDER BY place"
         );
         for row in sql.query(select, &[&positions, &expiry.now_ms, &expiry.max_age_ms])? {
             let Some(channel) = row.get::<Option<&str>>(0)?.filter(|name| accept(name)) else { continue };
-            let payload = if row.get(6)? { Payload::Json(row.get(7)?) } else { Payload::Text(row.get(7)?) };
+            let payload = from_columns(row.get(6)?, row.get(7)?, row.get(10)?);
             let record = Record {
                 place: row.get(1)?,
                 seq: row.get(2)?,

@@ -4,6 +4,7 @@
 
 use super::queue::{self, NewJob, QueueId};
 use crate::{Error, Kind, Sql};
+use hubbub_shared::encoding::{Payload, PayloadBuf};
 use serde_json::{json, Value};
 
 /// A direct message that waits for its recipient.
@@ -14,9 +15,7 @@ pub struct Message {
     /// When it was sent, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The payload.
-    pub payload: String,
-    /// Whether the payload is JSON.
-    pub is_json: bool,
+    pub payload: PayloadBuf<'static>,
 }
 
 impl Message {
@@ -27,8 +26,8 @@ impl Message {
             Some(Message {
                 from: metadata["from"].as_str()?.to_owned(),
                 at_ms: metadata["at_ms"].as_i64()?,
-                payload: String::from_utf8(job.payload.clone()).ok()?,
-                is_json: metadata["is_json"].as_bool()?,
+                payload: Payload::new(serde_json::from_value(metadata["kind"].clone()).ok()?, &job.payload)?
+                    .to_buf(),
             })
         };
         decode().ok_or_else(|| Error::new(Kind::Damaged, format!("job {} is not a message", job.lease.job)))
@@ -80,11 +79,12 @@ pub fn push(
     inbox: QueueId,
     sender: u64,
     key: Option<&str>,
-    Message { from, at_ms, payload, is_json }: &Message,
+    Message { from, at_ms, payload }: &Message,
 ) -> Result<(), Error> {
-    let metadata = &json!({"from": from, "at_ms": at_ms, "is_json": is_json}).to_string();
+    let metadata = &json!({"from": from, "at_ms": at_ms, "kind": payload.get().kind()}).to_string();
     let owner = owner(sender);
-    let job = NewJob { key, owner: Some(&owner), metadata, payload: payload.as_bytes(), ..NewJob::default() };
+    let job =
+        NewJob { key, owner: Some(&owner), metadata, payload: payload.get().as_bytes(), ..NewJob::default() };
     queue::enqueue(sql, inbox, &[job])
 }
 

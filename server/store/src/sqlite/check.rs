@@ -60,9 +60,12 @@ pub fn check(folder: &Path) -> Result<Report, Error> {
 fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
     report.damage = sentences(connection, "PRAGMA integrity_check")?;
     report.damage.retain(|sentence| sentence != "ok");
+    // The file may be of an earlier version.
+    let has_bytes = connection.column_exists(None, "message", "payload_bytes")?;
+    let size = if has_bytes { BYTES.to_owned() } else { BYTES.replace("payload_bytes", "NULL") };
     connection.execute_batch(&format!(
         "CREATE TEMP TABLE found AS
-         SELECT channel, count(*) AS found, sum({BYTES}) AS size, min(place) AS oldest, max(place) AS newest
+         SELECT channel, count(*) AS found, sum({size}) AS size, min(place) AS oldest, max(place) AS newest
          FROM message GROUP BY channel;
          CREATE INDEX temp.found_channel ON found (channel);"
     ))?;
@@ -84,7 +87,7 @@ fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
     })?;
     if connection.table_exists(None, "staged_message")? {
         let select =
-            format!("SELECT count(*), ifnull(sum({BYTES}), 0), max(place) >> 13 FROM staged_message");
+            format!("SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message");
         let (messages, bytes, newest_ms): (i64, i64, _) =
             connection.query_row(&select, [], |row| row.try_into())?;
         report.messages += messages as u64;

@@ -30,7 +30,7 @@ INSERT INTO main.origin (name) SELECT DISTINCT name FROM source.origin WHERE nam
 
 INSERT OR IGNORE INTO main.message
 SELECT target.id, place, server, seq, (SELECT min(id) FROM main.origin WHERE name = source_origin.name), at_ms, sender,
-    headers, reply, is_json, payload
+    headers, reply, is_json, payload, payload_bytes
 FROM source.message
 JOIN source.channel AS source_channel ON source_channel.id = message.channel
 JOIN main.channel AS target ON target.name = source_channel.name

@@ -4,7 +4,7 @@ use super::database::{check_owner, BUSY_TIMEOUT};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use super::replay::{Keys, Search};
-use crate::page::Found;
+use crate::page::{from_columns, Found};
 use crate::{Channel, Error, Expiry, Keep, Kind, Page, Range, Reader, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Result as Done, Row};
 use std::fs::File;
@@ -63,8 +63,12 @@ impl SqliteReader {
             at_ms: row.get(3)?,
             // Several servers have messages with the common origin.
             origin: origin << 16 | i64::from(server),
-            is_json: row.get(4)?,
-            texts: [text(row, 5)?, text(row, 6)?, text(row, 7)?, text(row, 8)?],
+            texts: [text(row, 5)?, text(row, 6)?, text(row, 7)?],
+            payload: from_columns(
+                row.get(4)?,
+                row.get_ref(8)?.as_str()?,
+                row.get_ref(10)?.as_blob_or_null()?,
+            ),
         };
         page.push(&found, channel, limits, || {
             let mut select = self.connection.prepare_cached("SELECT name FROM origin WHERE id = ?1")?;
@@ -223,7 +227,8 @@ impl Reader for SqliteReader {
 }
 
 /// The columns that [`SqliteReader::push`] expects, of the table `message`.
-const COLUMNS: &str = "place, seq, origin, at_ms, is_json, sender, headers, reply, payload, server";
+const COLUMNS: &str =
+    "place, seq, origin, at_ms, is_json, sender, headers, reply, payload, server, payload_bytes";
 
 fn text<'a>(row: &'a Row<'_>, column: usize) -> Done<Option<&'a str>> {
     Ok(row.get_ref(column)?.as_str_or_null()?)

@@ -5,8 +5,9 @@
 //! one page. Its rows are merged into `message` by the thousands. Until then readers scan them, and the row of a channel does not
 //! count them.
 
-use super::transaction::{columns, delete_oldest, BYTES};
+use super::transaction::{delete_oldest, BYTES};
 use super::SqliteTransaction;
+use crate::page::to_columns;
 use crate::{Expiry, Record};
 use rusqlite::{params, Connection, OptionalExtension, Result};
 
@@ -63,18 +64,30 @@ impl SqliteTransaction<'_> {
 
         let mut insert = self.connection.prepare_cached(
             "INSERT INTO staged_message
-                (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload)
-            VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)), ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+                (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
+            VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)), ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
         )?;
         let published = if self.memory.stores_counts { published as i64 } else { 0 };
         for record in records {
             let Record { place, seq, at_ms, from, headers, reply, .. } = *record;
             let origin = self.memory.origin(self.connection, record.origin)?;
-            let (server, (is_json, payload)) =
-                (record.server.unwrap_or(self.memory.server), columns(record.payload));
+            let (server, (is_json, payload, payload_bytes)) =
+                (record.server.unwrap_or(self.memory.server), to_columns(record.payload));
             let (place, seq) = (place as i64, seq as i64);
             insert.execute(params![
-                published, id, place, server, seq, origin, at_ms, from, headers, reply, is_json, payload
+                published,
+                id,
+                place,
+                server,
+                seq,
+                origin,
+                at_ms,
+                from,
+                headers,
+                reply,
+                is_json,
+                payload,
+                payload_bytes
             ])?;
         }
         self.last_place = self.last_place.max(last.place);
@@ -106,7 +119,7 @@ impl SqliteTransaction<'_> {
         }
 
         // Sorted, so that the rows of a channel share their pages.
-        let columns = "channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload";
+        let columns = "channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes";
         let insert = format!("INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY channel, place");
         self.connection.prepare_cached(&insert)?.execute([channel])?;
         match channel {

@@ -5,8 +5,9 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
+use crate::page::to_columns;
 use crate::repository::history;
-use crate::{ChannelState, Error, Kind, Param, Payload, Record, Row, Sql, Taken, ToParam, Transaction};
+use crate::{ChannelState, Error, Kind, Param, Record, Row, Sql, Taken, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::ops::Range;
@@ -92,8 +93,8 @@ impl<'a> SqliteTransaction<'a> {
     ) -> Done<SqliteTransaction<'a>> {
         memory.channels.limit();
         let insert = connection.prepare_cached(
-            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers, reply, is_json, payload, server)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
+            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers, reply, is_json, payload, server, payload_bytes)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_place = memory.last_place;
@@ -146,7 +147,7 @@ impl<'a> SqliteTransaction<'a> {
                 return Ok(seq);
             }
             let seq = number(counts);
-            let (is_json, payload) = columns(record.payload);
+            let (is_json, payload, payload_bytes) = to_columns(record.payload);
             this.insert.execute(params![
                 counts.id,
                 record.place as i64,
@@ -158,7 +159,8 @@ impl<'a> SqliteTransaction<'a> {
                 record.reply,
                 is_json,
                 payload,
-                server
+                server,
+                payload_bytes
             ])?;
             counts.last_seq = counts.last_seq.max(seq);
             counts.last_place = counts.last_place.max(record.place);
@@ -450,11 +452,6 @@ impl Drop for SqliteTransaction<'_> {
     }
 }
 
-/// Whether the payload is JSON, and its text.
-pub(super) fn columns(payload: Payload<'_>) -> (bool, &str) {
-    (matches!(payload, Payload::Json(_)), payload.raw())
-}
-
 /// The number of the message with this place, if it is there. Costs nothing for a new message.
 fn find(connection: &Connection, counts: &Counts, place: u64, server: u16) -> Done<Option<u64>> {
     if place > counts.last_place {
@@ -469,7 +466,7 @@ fn find(connection: &Connection, counts: &Counts, place: u64, server: u16) -> Do
 
 /// [`Record::bytes`] in SQL. Does not read the texts.
 pub(crate) const BYTES: &str =
-    "octet_length(payload) + octet_length(sender) + ifnull(octet_length(headers), 0)
+    "octet_length(payload) + ifnull(octet_length(payload_bytes), 0) + octet_length(sender) + ifnull(octet_length(headers), 0)
     + ifnull(octet_length(reply), 0)";
 
 /// Deletes the oldest messages of a channel until it has at most `messages` of together `bytes`.

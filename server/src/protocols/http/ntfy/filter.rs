@@ -3,7 +3,6 @@
 
 use super::super::problem::Problem;
 use super::super::request::Request;
-use super::message;
 use super::publication::names;
 use hubbub_hub::quota::{Lease, Resource};
 use hubbub_hub::Client;
@@ -117,7 +116,7 @@ pub fn passes(number: u64, message: &MessageRef<'_>) -> bool {
         |wanted: &Option<String>, has: Option<&str>| wanted.as_deref().is_none_or(|text| has == Some(text));
     // An escape has at most six bytes, so a longer payload need not be decoded.
     let has_text = |wanted: &String| {
-        message.payload.raw().len() <= 6 * wanted.len() + 2 && message::text(message.payload) == *wanted
+        message.payload.len() <= 6 * wanted.len() + 2 && message.payload.to_text() == *wanted
     };
     is(&filter.title, about.title.as_deref())
         && filter.message.as_ref().is_none_or(has_text)

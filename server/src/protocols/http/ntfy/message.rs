@@ -13,14 +13,6 @@ pub const EVENT: &str = "event";
 /// The header of a payload that is not text.
 pub const ENCODING: &str = "encoding";
 
-/// The text of a payload. JSON strings lose their quotes.
-pub fn text(payload: Payload<'_>) -> Cow<'_, str> {
-    match payload {
-        Payload::Text(text) => Cow::Borrowed(text),
-        Payload::Json(raw) => string(raw).unwrap_or(Cow::Borrowed(raw)),
-    }
-}
-
 /// One header.
 pub fn header<'a>(headers: Option<&'a str>, name: &str) -> Option<Cow<'a, str>> {
     let mut found = None;
@@ -71,7 +63,7 @@ pub fn push_about(topic: &str, headers: Option<&str>, payload: Payload<'_>, out:
         push_json_string(value, out);
     };
     if headers.is_none() {
-        field("message", &text(payload));
+        field("message", &payload.to_text());
         out.push(b'}');
         return;
     }
@@ -88,7 +80,7 @@ pub fn push_about(topic: &str, headers: Option<&str>, payload: Payload<'_>, out:
     for (name, value) in texts.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?))) {
         field(name, value);
     }
-    field("message", &text(payload));
+    field("message", &payload.to_text());
     if let Some(encoding) = header(headers, ENCODING) {
         field("encoding", &encoding);
     }

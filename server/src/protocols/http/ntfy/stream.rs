@@ -5,7 +5,7 @@ use super::super::problem::Problem;
 use super::super::request::Request;
 use super::super::response::push_stream_head;
 use super::filter::{passes, Filtered};
-use super::message::{push_event, push_message, text, EVENT};
+use super::message::{push_event, push_message, EVENT};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
 use crate::operations::{follow_latest, Asker, Caller, Ongoing, Server, Start};
@@ -112,7 +112,7 @@ fn sse_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
 
 fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     if super::message::header(message.headers, EVENT).is_none() {
-        let text = text(message.payload);
+        let text = message.payload.to_text();
         out.extend(text.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
     }
     out.push(b'\n');

@@ -155,7 +155,7 @@ impl Mqtt {
             return 0;
         }
 
-        batch.worked(messages.iter().map(|(.., item)| STORED / 4 + item.payload.raw().len()).sum());
+        batch.worked(messages.iter().map(|(.., item)| STORED / 4 + item.payload.len()).sum());
         let is_urgent = hold.is_some() || absent < targets.len();
         let messages = messages.into_iter().map(|(id, terms, item)| (id, terms, Draft::of(item))).collect();
         let write = Write::Enqueue(Run { channel: run.channel.to_owned(), messages, targets, hold });
