@@ -109,6 +109,8 @@ pub struct Unsaved {
     pub epoch: i64,
     /// Messages that are not on disk yet.
     pub new: Option<Arc<Past>>,
+    /// A place up to which messages were dropped since the last save.
+    pub dropped_until: Option<u64>,
     /// Whether it was removed from memory.
     pub is_gone: bool,
 }
@@ -444,6 +446,7 @@ impl Channel {
             messages: self.earlier + state.seq - self.base + state.committed,
             epoch: state.epoch,
             new: state.remembered.unsaved(),
+            dropped_until: state.remembered.dropped_until(),
             is_gone: state.dead,
         }
     }

@@ -314,6 +314,10 @@ pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
                 }
                 let past = channel.past(since, usize::MAX, &hub.channels.history);
                 batch.worked(LOOK / 4 * past.len());
+                page.evicted.extend(
+                    past.evicted_place
+                        .map(|place| (channel.name.to_string(), hub.channels.history.id(place))),
+                );
                 let until = page.until.map_or(u64::MAX, |until| until.place);
                 let records = past.iter().take_while(|(_, record)| record.place <= until);
                 let mut messages = remembered(hub, channel, records, PAGE + 1, batch);

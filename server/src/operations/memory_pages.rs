@@ -53,6 +53,9 @@ impl MemoryPages {
         let mut page =
             Page { messages: messages.iter().take(PAGE + 1).cloned().collect(), ..Page::default() };
         page.cut(PAGE, usize::MAX);
-        Some(Page::join([page, Page { until, ..Page::default() }]))
+        Some(Page::join([
+            page,
+            Page { until, evicted: std::mem::take(&mut self.collected.evicted), ..Page::default() },
+        ]))
     }
 }

@@ -61,6 +61,8 @@ pub struct Replay {
     start: Start,
     /// The timestamp of [`Start::At`]. Ids may be ahead of the clock, so they only give a lower bound.
     not_before: Option<Stamp>,
+    /// The cursor of [`Start::After`], until the first page has shown whether the retention has passed it.
+    unchecked: Option<Cursor>,
     /// Whether other servers may have accepted messages that the client lacks, with ids shortly before the start.
     has_skew: bool,
     /// The position up to which the durable messages were sent.
@@ -108,6 +110,7 @@ impl Replay {
             subscriptions,
             start,
             not_before: if let Start::At(at_ms) = start { Some(Stamp::of(at_ms)) } else { None },
+            unchecked: matches!(start, Start::After(_)).then_some(Cursor { id, position: Some(position) }),
             has_skew,
             position,
             delivered: 0,
@@ -157,6 +160,9 @@ impl Replay {
                 self.tries = 0;
                 self.missing.extend(missing);
                 self.head = self.head.or(page.head);
+                if let Some(cursor) = self.unchecked.take() {
+                    report_evicted(&page, cursor, client, hub, asker.batch);
+                }
 
                 if let Some(count) = self.send_page(&page, client, hub, asker.batch) {
                     // The rest is kept as far as memory allows: the history may have dropped it by the next read.
@@ -253,6 +259,7 @@ impl Replay {
             patterns: patterns.clone(),
             place,
             position: self.position,
+            finds_evicted: self.unchecked.is_some(),
         });
         let to = Asked { look_up, ..servers };
         if to.is_nobody() {
@@ -404,6 +411,24 @@ impl Handler for ReplayBuffer {
         }
         Take::Queued
     }
+}
+
+/// Sends the notice `gap` if the retention has deleted messages after a cursor.
+fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) {
+    let channels: BTreeSet<&str> = page
+        .evicted
+        .iter()
+        .filter(|(_, id)| cursor.precedes(*id))
+        .map(|(channel, _)| channel.as_str())
+        .collect();
+    let Some(first) = channels.first() else { return };
+    let others = if channels.len() > 1 {
+        format!(" and {} other channels", channels.len() - 1)
+    } else {
+        String::new()
+    };
+    let notice = format!("messages of {first}{others} are missing: they are beyond the retention");
+    hub.tell(client, &Out::Notice("gap", &notice), 0, batch);
 }
 
 /// Returns whether a pattern is the name of a durable channel.

@@ -42,7 +42,8 @@ pub(super) fn page(call: Call<'_>, channel: String, limit: usize) -> Result<Outc
         let place = lists::place_after(after, &server.hub);
         let here = here.get_or_insert_with(|| lists::after(patterns.clone(), place));
         let here = here(&server.hub, &server.services, asker.batch)?.unwrap_or_default();
-        let look_up = LookUp::After { patterns: patterns.clone(), place, position: after.place };
+        let look_up =
+            LookUp::After { patterns: patterns.clone(), place, position: after.place, finds_evicted: false };
         let to = if is_about_all { server.cluster.everyone() } else { Asked::default() };
         let to = Asked { look_up: Some(look_up), ..to };
         let question = Question::After { patterns: vec![channel.clone()], id: after };

@@ -93,6 +93,8 @@ pub enum LookUp {
         place: u64,
         /// The position after which durable messages are read.
         position: u64,
+        /// Whether to fill in [`Page::evicted`].
+        finds_evicted: bool,
     },
     /// Add messages of an earlier time. The answer is how many were new.
     Import(Import),
@@ -163,6 +165,9 @@ pub struct Page {
     /// The last position of a durable message, if the database was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<u64>,
+    /// The channels that have lost messages after the start of the page to their retention, with the id of the last one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub evicted: Vec<(String, MessageId)>,
 }
 
 impl Page {
@@ -188,17 +193,18 @@ impl Page {
 
     /// Joins the pages of several sources. It covers only what all of them cover.
     pub fn join(pages: impl IntoIterator<Item = Page>) -> Page {
-        let (mut messages, mut until, mut is_known, mut head) = (Vec::new(), None, false, None);
+        let mut all = Page::default();
         for page in pages {
-            is_known |= page.is_known;
-            head = head.max(page.head);
-            until = [until, page.until].into_iter().flatten().min();
-            messages.extend(page.messages);
+            all.is_known |= page.is_known;
+            all.head = all.head.max(page.head);
+            all.until = [all.until, page.until].into_iter().flatten().min();
+            all.messages.extend(page.messages);
+            all.evicted.extend(page.evicted);
         }
-        messages.retain(|message: &Message| until.is_none_or(|until| message.id <= Some(until)));
-        messages.sort_by_key(|message| message.id);
-        messages.dedup_by_key(|message| message.id);
-        Page { messages, until, is_known, head }
+        all.messages.retain(|message| all.until.is_none_or(|until| message.id <= Some(until)));
+        all.messages.sort_by_key(|message| message.id);
+        all.messages.dedup_by_key(|message| message.id);
+        all
     }
 }
 

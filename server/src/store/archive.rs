@@ -167,7 +167,7 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
             let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
             serde_json::to_string(&Some(reply).filter(|reply| !reply.messages.is_empty()))
         }
-        LookUp::After { patterns, place, position } => {
+        LookUp::After { patterns, place, position, finds_evicted } => {
             let head = Some(history::last_position(reader)?);
             let names: Option<Vec<&str>> =
                 patterns.iter().map(|pattern| (!pattern.is_wild()).then_some(pattern.as_str())).collect();
@@ -178,7 +178,8 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
             let messages: Vec<_> = page.iter().filter_map(message).collect();
             // Whichever server the last message is from, all others of its place come before this id.
             let until = page.resume_after().map(|place| MessageId { place, server: u16::MAX });
-            serde_json::to_string(&Page { messages, until, is_known: false, head })
+            let evicted = if *finds_evicted { history::evictions(reader, &query)? } else { Vec::new() };
+            serde_json::to_string(&Page { messages, until, is_known: false, head, evicted })
         }
         // This is written.
         LookUp::Import(_) => return Ok("null".to_owned()),

@@ -6,6 +6,7 @@
 use super::Then;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
+use hubbub_store::repository::history;
 use hubbub_store::{Adds, Database, Durability, Error, Expiry, Kind, Record, Transaction};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -308,6 +309,7 @@ fn save(
     let is_complete = records.last().is_some_and(|last| last.seq == unsaved.last_seq);
     if is_trickle
         && is_complete
+        && unsaved.dropped_until.is_none()
         && !channel.is_durable()
         && transaction.stage(name, &records, unsaved.messages, limits)?
     {
@@ -316,6 +318,9 @@ fn save(
 
     transaction.count(name, unsaved.last_seq, unsaved.messages, channel.created_ms)?;
     records.iter().try_for_each(|record| transaction.save(name, record))?;
+    if let Some(place) = unsaved.dropped_until {
+        history::record_eviction(transaction, name, place)?;
+    }
     if channel.is_durable() {
         return Ok(());
     }

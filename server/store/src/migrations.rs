@@ -20,6 +20,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/011_retention.sql"),
     include_str!("../migrations/012_staging.sql"),
     include_str!("../migrations/013_bytes.sql"),
+    include_str!("../migrations/014_gaps.sql"),
     // Append here.
 ];
 

@@ -11,6 +11,7 @@ on_every_store!(
     a_pattern_cursor_moves_between_servers_under_load,
     ids_follow_the_fastest_clock_and_ages_use_timestamps,
     a_narrow_pattern_finds_its_messages_behind_many_others,
+    a_cursor_behind_the_retention_gets_a_gap,
 );
 
 /// A year, in places.
@@ -117,4 +118,29 @@ fn a_narrow_pattern_finds_its_messages_behind_many_others(disk: &Disk) {
         let found = messages(&mut subscribe(&hub, pattern, "1h"));
         assert_eq!(found.iter().map(|message| &message["data"]).collect::<Vec<_>>(), ["needle"]);
     }
+}
+
+/// After a restart the origin differs, so `seq` does not show the gap.
+fn a_cursor_behind_the_retention_gets_a_gap(disk: &Disk) {
+    let start = || disk.hub().args(["--history-messages", "4", "--keep", "k.durable=1d/1KiB"]).start();
+    let gaps = |hub: &Hub, pattern: &str, since: MessageId| {
+        let events = subscribe(hub, pattern, &since.to_string()).events_so_far();
+        events.iter().filter(|event| event.json["code"] == "gap").count()
+    };
+    let mut hub = start();
+    let mut bob = hub.client(Encoding::Json);
+    let mut publish = |channel: &str| -> Vec<MessageId> {
+        let line = format!("publish {channel} {}", "x".repeat(200));
+        (0..10).map(|_| id(&bob.ask(&line).json()["id"])).collect()
+    };
+    let (durable, live) = (publish("k.durable"), publish("k.live"));
+    assert_eq!([gaps(&hub, "k.live", live[0]), gaps(&hub, "k.live", live[7])], [1, 0]);
+
+    drop(bob);
+    hub.terminate();
+    hub.wait_end();
+    let hub = start();
+    assert_eq!([gaps(&hub, "k.*", live[0]), gaps(&hub, "k.*", live[7])], [1, 0]);
+    wait::until("the retention to apply", || (gaps(&hub, "k.durable", durable[0]) == 1).then_some(()));
+    assert_eq!(gaps(&hub, "k.durable", durable[7]), 0);
 }

@@ -20,6 +20,8 @@ pub struct Past {
     /// Whether nothing older is missing: it ends at the limit or the point that was asked for, or the channel has no
     /// older messages.
     pub is_whole: bool,
+    /// The place of the newest message that was asked for, but is beyond the limits of the channel.
+    pub evicted_place: Option<u64>,
 }
 
 impl Past {

@@ -22,6 +22,8 @@ pub struct Remembered {
     past: Option<Arc<Past>>,
     /// Everything up to this number is in `past` or saved.
     kept_seq: u64,
+    /// Everything up to this number was saved, or dropped before that.
+    saved_seq: u64,
     /// Whether a list in the log has the channel, because there are later messages.
     pub is_listed: bool,
     /// Whether older messages may be on disk.
@@ -33,8 +35,8 @@ pub struct Remembered {
 enum End {
     /// It found what was asked for.
     Found,
-    /// A channel remembers no more than that.
-    Limit,
+    /// A channel remembers no more than that. Has the place of the next message, if the log still has that.
+    Limit(Option<u64>),
     /// There are no more records.
     NoMore,
 }
@@ -42,7 +44,13 @@ enum End {
 impl Remembered {
     /// Nothing yet. Everything up to this number may be on disk.
     pub fn after(last_seq: u64, is_on_disk: bool) -> Remembered {
-        Remembered { kept_seq: last_seq, marked_seq: last_seq, is_on_disk, ..Remembered::default() }
+        Remembered {
+            kept_seq: last_seq,
+            saved_seq: last_seq,
+            marked_seq: last_seq,
+            is_on_disk,
+            ..Remembered::default()
+        }
     }
 
     /// Adds messages to the log. Returns where the first of them is.
@@ -130,10 +138,14 @@ impl Remembered {
         }
         let is_whole = match end {
             End::Found => !is_kept || !found.iter().any(|stored| stored.is_missing()),
-            End::Limit => !is_kept,
+            End::Limit(_) => !is_kept,
             End::NoMore => !self.is_on_disk,
         };
-        Past::new(&found, last_seq, is_whole)
+        let mut past = Past::new(&found, last_seq, is_whole);
+        if let End::Limit(place) = end {
+            past.evicted_place = place;
+        }
+        past
     }
 
     /// What waits to be saved.
@@ -141,9 +153,15 @@ impl Remembered {
         self.past.clone()
     }
 
+    /// Returns a place up to which messages were dropped since the last save, if any were.
+    pub fn dropped_until(&self) -> Option<u64> {
+        let (seq, first) = self.past.as_ref()?.iter().next()?;
+        (seq > self.saved_seq + 1).then_some(first.place - 1)
+    }
+
     /// Everything up to this number is on disk.
     pub fn saved(&mut self, seq: u64) {
-        self.is_on_disk = true;
+        (self.is_on_disk, self.saved_seq) = (true, self.saved_seq.max(seq));
         match &mut self.past {
             Some(past) if past.last_seq() > seq => Arc::make_mut(past).drop_until(seq),
             _ => self.past = None,
@@ -185,7 +203,7 @@ fn newest<'a>(
             return (found, End::Found);
         }
         if texts > keep.bytes || found.len() == keep.messages {
-            return (found, End::Limit);
+            return (found, End::Limit(Some(stored.place())));
         }
         found.push(stored);
         seq -= 1;
@@ -193,6 +211,6 @@ fn newest<'a>(
             return (found, End::Found);
         }
     }
-    let end = if found.len() == keep.messages { End::Limit } else { End::NoMore };
+    let end = if found.len() == keep.messages { End::Limit(None) } else { End::NoMore };
     (found, end)
 }

@@ -23,10 +23,11 @@ pub const TRIM: &str = "WITH old AS (
         ) AS every WHERE count > $2 OR total > $3
     ), gone AS (
         DELETE FROM hubbub.message USING old WHERE message.channel = old.channel AND message.place = old.place
-        AND message.server = old.server RETURNING message.bytes
+        AND message.server = old.server RETURNING message.bytes, message.place
     )
-    UPDATE hubbub.channel SET messages = messages - gone.count, bytes = bytes - gone.total
-    FROM (SELECT count(*) AS count, coalesce(sum(bytes), 0)::bigint AS total FROM gone) AS gone WHERE id = $1";
+    UPDATE hubbub.channel SET messages = messages - gone.count, bytes = bytes - gone.total,
+        evicted_place = greatest(evicted_place, gone.place)
+    FROM (SELECT count(*) AS count, max(place) AS place, coalesce(sum(bytes), 0)::bigint AS total FROM gone) AS gone WHERE id = $1";
 
 /// Does a part of it. Returns whether there is more to do.
 pub fn clean(

@@ -31,6 +31,46 @@ pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
     sql.query_opt("SELECT position FROM durable_position", &[])?.map_or(Ok(0), |row| row.get(0))
 }
 
+/// Records that messages of a channel up to a place were dropped before they could be saved.
+pub fn record_eviction(sql: &mut dyn Sql, channel: &str, place: u64) -> Result<(), Error> {
+    sql.execute(
+        "UPDATE channel SET evicted_place = $2 WHERE name = $1 AND evicted_place < $2",
+        &[&channel, &place],
+    )
+    .map(drop)
+}
+
+/// Returns the channels of a query that have lost messages after its start, each with the id of the last one.
+///
+/// The server number of that id only shows whether the channel is durable.
+pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, MessageId)>, Error> {
+    let after = query.after.unwrap_or(u64::MAX);
+    let rows = match query.names {
+        Some(names) => {
+            let select = "SELECT name, evicted_place, kept FROM channel WHERE name = ANY($1)";
+            sql.query(select, &[&names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()])?
+        }
+        None => {
+            // The constant condition selects the partial index.
+            let select =
+                "SELECT name, evicted_place, kept FROM channel WHERE evicted_place > 0 AND evicted_place > $1
+                AND evicted_place > CASE WHEN kept THEN $2 ELSE CAST($3 AS BIGINT) END AND name IS NOT NULL";
+            sql.query(select, &[&after.min(query.position), &query.position, &after])?
+        }
+    };
+
+    let mut found = Vec::new();
+    for row in rows {
+        let (name, place, is_durable) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let (start, server) =
+            if is_durable { (query.position, MessageId::DURABLE) } else { (after, u16::MAX) };
+        if place > start && (query.accept)(name) {
+            found.push((name.to_owned(), MessageId { place, server }));
+        }
+    }
+    Ok(found)
+}
+
 /// Returns the first messages of a query, in the order of their ids. Continue at [`Page::resume_after`], even if the page is empty.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     let mut durable = Page::default();

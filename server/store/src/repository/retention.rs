@@ -272,6 +272,8 @@ impl Deleter<'_> {
             channel.messages = (channel.messages - 1).max(0);
             channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
         }
+        let update = "UPDATE channel SET evicted_place = $2 WHERE id = $1 AND evicted_place < $2";
+        self.sql.execute(update, &[&channel.id, &places.iter().max()])?;
         Ok(())
     }
 }

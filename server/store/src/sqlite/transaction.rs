@@ -498,6 +498,8 @@ pub(super) fn delete_oldest(
     if let Some(last) = last {
         let delete = "DELETE FROM message WHERE channel = ?1 AND (place, server) <= (?2, ?3)";
         connection.prepare_cached(delete)?.execute(last)?;
+        let update = "UPDATE channel SET evicted_place = ?2 WHERE id = ?1 AND evicted_place < ?2";
+        connection.prepare_cached(update)?.execute([last[0], last[1]])?;
     }
     Ok(())
 }
