@@ -119,6 +119,8 @@ pub struct Part {
 struct Entry {
     count: u64,
     since: Instant,
+    /// How often it is in the eviction order: once, and once more for each renewal.
+    queued: u32,
     taken: Taken,
 }
 
@@ -217,8 +219,23 @@ impl Once {
                     continue;
                 }
             }
-            if self.entries.insert((name, number), Entry { count, since: now, taken }).is_none() {
+            let queued = self.entries.get(&(name, number)).map(|old| old.queued);
+            self.entries
+                .insert((name, number), Entry { count, since: now, queued: queued.unwrap_or(1), taken });
+            if queued.is_none() {
                 self.order.push(scope(&keys.stem), (name, number), 1, now);
+            }
+        }
+    }
+
+    /// Restarts the lifetime of keys whose publisher is still retrying.
+    pub fn renew(&mut self, channel: &str, keys: &Keys<'_>, now: Instant) {
+        let name = self.hasher.hash_one((channel, &*keys.stem));
+        let entries = self.entries.range_mut((name, 0)..(name, keys.end())).rev();
+        for (key, entry) in entries.take_while(|((_, first), entry)| first + entry.count > keys.number) {
+            if now.saturating_duration_since(entry.since) >= GROWS_FOR {
+                (entry.since, entry.queued) = (now, entry.queued + 1);
+                self.order.push(scope(&keys.stem), *key, 1, now);
             }
         }
     }
@@ -259,7 +276,13 @@ impl Once {
     }
 
     fn forget_old(&mut self, now: Instant) {
-        self.order.evict(now, ONCE_FOR + GROWS_FOR, MAX_ONCE_ENTRIES, |key| drop(self.entries.remove(&key)));
+        self.order.evict(now, ONCE_FOR + GROWS_FOR, MAX_ONCE_ENTRIES, |key| {
+            let Some(entry) = self.entries.get_mut(&key) else { return };
+            entry.queued -= 1;
+            if entry.queued == 0 {
+                self.entries.remove(&key);
+            }
+        });
     }
 }
 
@@ -335,6 +358,18 @@ mod tests {
         }
         assert!(once.entries.len() <= MAX_ONCE_ENTRIES + 1);
         assert_eq!(once.entries.len(), once.order.weight());
+    }
+
+    #[test]
+    fn a_renewed_key_outlives_the_retries() {
+        let (mut once, mut now) = (Once::default(), Instant::now());
+        publish(&mut once, "a1", 1, now);
+        for _ in 0..100 {
+            now += ONCE_FOR / 2;
+            assert_eq!(publish(&mut once, "a1", 2, now), (1, false));
+            once.renew("ops", &key("a1", 0), now);
+        }
+        assert_eq!(publish(&mut once, "a1", 3, now + 2 * ONCE_FOR), (3, true));
     }
 
     #[test]

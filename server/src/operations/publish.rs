@@ -156,6 +156,7 @@ impl Server {
                     return (part, Ok(Some(taken)));
                 }
                 // The first attempt was delivered, but may have failed to enqueue its jobs.
+                keys.iter().for_each(|keys| known.renew(grant.name(), keys, batch.now.instant));
                 let publisher = Publisher {
                     client: caller.client.as_ref(),
                     receipt: messages.receipt,

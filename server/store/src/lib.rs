@@ -27,6 +27,7 @@
 
 mod copy;
 mod error;
+mod key_expiry;
 mod migrations;
 mod page;
 mod postgres;

@@ -8,8 +8,6 @@ use super::connection::Connection;
 use crate::repository::retention::Cleaner;
 use crate::{Error, Expiry};
 
-/// For so long, keys of messages are remembered: the publisher may repeat one for two minutes.
-const ONCE_MS: i64 = 150_000;
 /// For so long, it is remembered that a channel was deleted: a server may be away for a month.
 const DELETED_MS: i64 = 30 * 86_400_000;
 /// So many times more rows are deleted at a time than in SQLite: PostgreSQL only marks them. A guess.
@@ -57,7 +55,7 @@ fn clean_some(
 
     let delete = "DELETE FROM hubbub.once WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM hubbub.once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2))";
-    let keys = connection.execute(delete, &[&(expiry.now_ms - ONCE_MS), &(most as i64)])?;
+    let keys = connection.execute(delete, &[&cleaner.keys.cutoff_ms(expiry.now_ms), &(most as i64)])?;
     let is_sweep = cleaner.sweep.is_some();
     let has_more = cleaner.clean(connection, expiry, most)?;
     if is_sweep {

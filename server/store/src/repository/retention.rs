@@ -3,6 +3,7 @@
 //! Expiry finds its channels in the indexes of `oldest_ms`. A message's place is normally within [`MAX_SKEW_MS`] of its
 //! timestamp, so the expired messages of a channel are its first ones. The exceptions are in the index `message_skewed`.
 
+use crate::key_expiry::KeyExpiry;
 use crate::{Error, Row, Sql};
 use hubbub_shared::message_id::MessageId;
 use std::collections::{HashMap, VecDeque};
@@ -52,6 +53,7 @@ pub(crate) use is_live;
 /// The deletions that one server has planned.
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
+    pub keys: KeyExpiry,
     /// The disk budget in bytes, if a sweep is pending.
     pub sweep: Option<u64>,
     /// The channels that the last sweep has found too large. Non-durable ones are ordered by size, the largest first.

@@ -43,8 +43,6 @@ pub struct Sqlite {
     locks: Option<(WriteLock, Slot)>,
 }
 
-/// For so long, keys of messages are remembered: the publisher may repeat one for two minutes.
-const ONCE_MS: i64 = 150_000;
 /// For so long, it is remembered that a channel was deleted: a server may be away for a month.
 const DELETED_MS: i64 = 30 * 86_400_000;
 
@@ -274,7 +272,7 @@ impl Database for Sqlite {
 
         let delete = "DELETE FROM once WHERE (channel, stem, number) IN
             (SELECT channel, stem, number FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2)";
-        let keys = transaction.execute(delete, &[&(expiry.now_ms - ONCE_MS), &most])?;
+        let keys = transaction.execute(delete, &[&cleaner.keys.cutoff_ms(expiry.now_ms), &most])?;
         if budget.is_some() {
             // Others do not have to know of deletions for ever.
             let delete =

@@ -1,0 +1,47 @@
+//! Decides when stored idempotency keys expire. Pure.
+//!
+//! A client retries a publish for as long as the database is unavailable, and its first attempt may have been committed. So keys
+//! expire only after the database has been available for their whole lifetime.
+
+/// The lifetime of a key: the two minutes of the protocol, and a margin for clock skew.
+const LIFETIME_MS: i64 = 150_000;
+/// A longer pause between two cleanups counts as an outage. After a shorter one, a client retries within the lifetime.
+const MAX_PAUSE_MS: i64 = 100_000;
+
+/// The current period of availability, as its first and last cleanup in Unix milliseconds. Drop it if a cleanup fails.
+#[derive(Debug, Default)]
+pub(crate) struct KeyExpiry(Option<(i64, i64)>);
+
+impl KeyExpiry {
+    /// Records a cleanup, and returns the time before which keys have expired, in Unix milliseconds: 0 while none may expire.
+    pub(crate) fn cutoff_ms(&mut self, now_ms: i64) -> i64 {
+        let first_ms = match self.0 {
+            Some((first_ms, last_ms)) if (now_ms - last_ms).abs() <= MAX_PAUSE_MS => first_ms,
+            _ => now_ms,
+        };
+        self.0 = Some((first_ms, now_ms));
+        if now_ms - first_ms >= LIFETIME_MS {
+            now_ms - LIFETIME_MS
+        } else {
+            0
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Cleans up every ten seconds, and returns after how many seconds keys begin to expire.
+    fn seconds_until_expiry(expiry: &mut KeyExpiry, from_ms: i64) -> Option<i64> {
+        (0..1_000).step_by(10).find(|seconds| expiry.cutoff_ms(from_ms + seconds * 1_000) > 0)
+    }
+
+    #[test]
+    fn keys_outlive_a_restart_and_a_pause() {
+        let mut expiry = KeyExpiry::default();
+        assert_eq!(seconds_until_expiry(&mut expiry, 1_000_000), Some(150));
+        assert_eq!(expiry.cutoff_ms(1_160_000), 1_010_000);
+        assert_eq!(seconds_until_expiry(&mut expiry, 86_400_000), Some(150));
+    }
+}
