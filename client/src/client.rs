@@ -86,6 +86,7 @@ impl Client {
         let connection = keeper::first(&options).await?;
         let mut session = Session::new(connection.hello.clone(), options.name.is_some(), options.echo);
         session.login = options.login.clone();
+        session.keeps_publishes = options.reconnect;
         let out = Outgoing::new(options.reconnect);
         let keys = format!("{:x}-", Uuid::now_v7().as_u64_pair().1);
         let session = Mutex::new(session);
@@ -209,12 +210,13 @@ impl Client {
     ///
     /// # Errors
     /// Errors of messages that were sent without acknowledgement since the last flush: [`Error::Refused`] with the
-    /// first refusal; [`Error::Disconnected`] if some may have been lost with a connection, and this client does not
+    /// first refusal, which is `storage` only after retrying for the command timeout; [`Error::Disconnected`] if some may have been lost with a connection, and this client does not
     /// reconnect. Otherwise as for any command.
     pub async fn flush(&self) -> Result<(), Error> {
         let out = &self.handle.shared.out;
         let sent = out.forgotten();
         self.ping().await?;
+        self.retried().await?;
         if let Some(why) = out.confirm(sent) {
             return Err(Error::disconnected(format!("messages may be lost: {why}")));
         }
@@ -222,6 +224,16 @@ impl Client {
             Some(refusal) => Err(Error::Refused(refusal)),
             None => Ok(()),
         }
+    }
+
+    /// Waits until no message without acknowledgement is being retried.
+    async fn retried(&self) -> Result<(), Error> {
+        let Shared { options, out, .. } = &*self.handle.shared;
+        let retried = self.within(options.command_timeout, "flush", out.retried()).await;
+        retried.map_err(|error| match (&error, self.session(|session| session.detached_refusal())) {
+            (Error::Timeout { .. }, Some(refusal)) => Error::Refused(refusal),
+            _ => error,
+        })
     }
 
     /// Subscribes to channels. In a pattern, `*` stands for one token and `>` for all that follow. Everything
@@ -425,7 +437,7 @@ impl Client {
     }
 
     /// Closes the connection after everything sent before has been processed, and waits for that. All other handles
-    /// end as well.
+    /// end as well. Messages that the hub has refused with `storage` are not retried any longer: [`Self::flush`] waits for them.
     ///
     /// # Errors
     /// [`Error::Timeout`] if the hub does not answer in time. The connection is closed anyway.
@@ -465,7 +477,7 @@ impl Client {
     async fn exchange(&self, op: &str, line: Line, about: About, limit: Duration) -> Answer {
         let shared = &self.handle.shared;
         let id = self.session(Session::next_id);
-        let repeats = shared.options.reconnect && (line.has_key() || op == "ping");
+        let (verb, has_key) = (Verb::find(op), line.has_key());
         let line = Arc::new(line.finish(Some(id)));
         self.check_length(&line)?;
         check_answerable(&line, id)?;
@@ -475,14 +487,17 @@ impl Client {
         let answered = async {
             let expect = |after| {
                 if let Some((sender, about)) = waiter.take() {
-                    let repeat = repeats.then(|| Repeat { line: line.clone(), after });
+                    let repeat = verb.and_then(|verb| {
+                        Repeat::new(verb.op, line.clone(), has_key, shared.options.reconnect, after)
+                    });
                     shared.session.lock().expect(id, sender, about, repeat);
                 }
             };
             shared.out.send(&line, false, expect).await?;
             receiver.await.unwrap_or_else(|_| Err(Error::disconnected("the client is closed")))
         };
-        self.within(limit, op, answered).await
+        let answer = self.within(limit, op, answered).await;
+        answer.map_err(|error| self.session(|session| session.refusal_of(id)).map_or(error, Error::Refused))
     }
 
     /// Waits for something, up to this limit. While the hub sends what was missed, it does nothing else, so that time does
@@ -537,7 +552,7 @@ impl Client {
     /// Refuses lines that are too long. The hub would close the connection.
     fn check_length(&self, line: &[u8]) -> Result<(), Error> {
         // There must be room to repeat it.
-        let max = self.handle.shared.out.max_line() - line::REPEAT.len();
+        let max = self.handle.shared.out.max_line() - line::MAX_GROWTH;
         if line.len() - 1 <= max {
             return Ok(());
         }

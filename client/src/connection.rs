@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::line::{self, Line, Wants};
 use crate::login::{Login, Who};
 use crate::options::Options;
-use crate::outgoing::Outgoing;
+use crate::outgoing::{Adoption, Outgoing};
 use crate::rt;
 use crate::session::{Effects, Session};
 use crate::tls::{self, Stream};
@@ -21,7 +21,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The smallest read buffer. It is small for programs with thousands of idle clients, and grows as soon as a read
 /// fills it: under load, 4 KiB reads cost 3.4 times as much as 64 KiB reads.
@@ -118,14 +118,16 @@ impl Connection {
             let reading = read(&self.stream, &mut self.lines, self.early, shared, &received).fuse();
             let writing = write(&self.stream, &shared.out).fuse();
             let watching = watch(shared, &received).fuse();
+            let retrying = retry(shared).fuse();
             let lingering = async {
                 shared.out.closed().await;
                 rt::sleep(LINGER).await;
                 End::from("closed, though not everything could be sent".to_owned())
             }
             .fuse();
-            pin_mut!(reading, writing, watching, lingering);
+            pin_mut!(reading, writing, watching, retrying, lingering);
             select_biased! {
+                end = retrying => end,
                 end = reading => end,
                 end = writing => end,
                 end = watching => end,
@@ -173,7 +175,12 @@ async fn handshake(
 ) -> Result<HelloReply, Failed> {
     let failed = |source: io::Error| Error::Connect { addr: addr.to_owned(), source };
     let agent = options.agent.as_deref().unwrap_or(concat!("hubbub-client/", env!("CARGO_PKG_VERSION")));
-    let wants = Wants { echo: options.echo, direct: options.direct, heartbeat: options.heartbeat };
+    let wants = Wants {
+        echo: options.echo,
+        direct: options.direct,
+        heartbeat: options.heartbeat,
+        ordered: options.reconnect,
+    };
     let hello = line::hello(who, agent, wants, follow);
     stream.write_all(&hello).await.map_err(failed)?;
     stream.flush().await.map_err(failed)?;
@@ -284,7 +291,7 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     }
     let (mut effects, mut needs_login) = (Effects::default(), false);
     // The reader of a stream that ends here may subscribe again at once, so the `unsubscribe` is queued under the same lock.
-    shared.out.send_now(|bytes| {
+    shared.out.update(|bytes, kept| {
         let mut session = shared.session.lock();
         for one in incoming.drain(..) {
             if needs_fallback_login(&one, &session, &shared.options) {
@@ -297,7 +304,15 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
             session.reconnected();
         }
         bytes.append(&mut effects.lines);
+        // Under this lock too: a ping that was answered after the refusal must not confirm the kept lines.
+        if let Some(refusal) = &effects.unidentified {
+            session.adopt(kept, refusal, Instant::now());
+        }
+        Adoption { takes_kept: effects.unidentified.is_some(), released: effects.released }
     });
+    if effects.retries {
+        shared.out.refused.notify(1);
+    }
     if effects.restored {
         shared.out.open();
     }
@@ -336,6 +351,27 @@ async fn wait_for_readers(shared: &Shared, received: &AtomicU64) {
         while rt::within(SIGN_OF_LIFE, queue.room()).await.is_none() {
             received.fetch_add(1, Ordering::Relaxed);
             shared.out.send_now(|lines| lines.push(b'\n'));
+        }
+    }
+}
+
+/// Resends the commands that the hub refuses with `storage`, with backoff. Never returns.
+async fn retry(shared: &Shared) -> End {
+    loop {
+        // The reader runs in the same task, so no refusal can arrive between the last round and this.
+        shared.out.refused.listen().await;
+        for round in 0.. {
+            rt::sleep(shared.options.backoff.delay(round, fastrand::f64())).await;
+            let mut is_retrying = false;
+            shared.out.update(|lines, kept| {
+                let mut session = shared.session.lock();
+                let released = session.expire(shared.options.command_timeout, Instant::now());
+                is_retrying = session.retry(kept, lines);
+                Adoption { takes_kept: false, released }
+            });
+            if !is_retrying {
+                break;
+            }
         }
     }
 }

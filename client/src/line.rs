@@ -13,6 +13,10 @@ use std::io::Write as _;
 
 /// The end of a repeated command.
 pub(crate) const REPEAT: &[u8] = b",\"repeat\":true}\n";
+/// The end of the first publish of a retry round.
+pub(crate) const RESUME: &[u8] = b",\"resume\":true}\n";
+/// The most bytes that a line grows by when it is sent again: an id, and one of these ends.
+pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT.len();
 
 /// How many channels have keys of their own. A guess: few clients publish to more.
 const MAX_COUNTED: usize = 1_000;
@@ -163,6 +167,19 @@ impl Line {
     }
 }
 
+/// Appends a finished line with another end.
+pub(crate) fn push_with_end(line: &[u8], end: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(line.strip_suffix(b"}\n").unwrap_or(line));
+    out.extend_from_slice(end);
+}
+
+/// Adds an id to a finished line that has none.
+pub(crate) fn with_id(line: &[u8], id: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    push_with_end(line, format!(",\"id\":{id}}}\n").as_bytes(), &mut out);
+    out
+}
+
 /// The numbers of the last keys. They count up for each channel, because a hub remembers such keys as one.
 #[derive(Debug, Default)]
 pub(crate) struct LastKeys {
@@ -198,6 +215,8 @@ pub(crate) struct Wants {
     pub(crate) direct: bool,
     /// A sign of life after so many seconds.
     pub(crate) heartbeat: Option<u64>,
+    /// The refusal of all durable publishes after a failed one, which it retries.
+    pub(crate) ordered: bool,
 }
 
 /// The first line of a connection.
@@ -210,6 +229,9 @@ pub(crate) fn hello(who: Who<'_>, agent: &str, wants: Wants, follow: bool) -> Ve
     }
     if let Some(seconds) = wants.heartbeat {
         line = line.number("heartbeat", seconds);
+    }
+    if wants.ordered {
+        line = line.flag("ordered", true);
     }
     line.flag("follow", follow).flag("ids", true).finish(Some(0))
 }
@@ -295,7 +317,7 @@ mod tests {
             "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"group\":\"workers\",\"ack\":true,\"in_flight\":1,\"wait\":\"30000ms\",\"attempts\":5}\n"
         );
         assert_eq!(
-            text(hello(bob, "test", Wants { echo: false, direct: true, heartbeat: Some(30) }, true)),
+            text(hello(bob, "test", Wants { echo: false, direct: true, heartbeat: Some(30), ordered: false }, true)),
             "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
         );
         assert_eq!(

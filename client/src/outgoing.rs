@@ -30,6 +30,8 @@ pub(crate) struct Outgoing {
     work: Event,
     /// Wakes senders when there is room and a connection.
     room: Event,
+    /// Wakes the connection's retry loop.
+    pub(crate) refused: Event,
     /// Wakes everything that must end with the client.
     over: Event,
     /// The longest line, from the hub's reply to `hello`. It is outside the lock because every line is checked.
@@ -50,6 +52,8 @@ struct State {
     /// Those lines, in parts. A ping ends each part.
     kept: VecDeque<Kept>,
     kept_bytes: usize,
+    /// Bytes of such lines that the session has adopted to retry them.
+    adopted_bytes: usize,
     /// Whether a ping is under way that will confirm some of them.
     is_asking: bool,
 }
@@ -62,6 +66,15 @@ pub(crate) struct Kept {
     /// How many were sent up to the last of them.
     last: u64,
     lines: Vec<u8>,
+}
+
+/// A change of the kept lines that the session retries. They count against the limit until they are released.
+#[derive(Debug, Default)]
+pub(crate) struct Adoption {
+    /// Whether it has adopted all kept lines.
+    pub(crate) takes_kept: bool,
+    /// Bytes of adopted lines that have been accepted or have failed.
+    pub(crate) released: usize,
 }
 
 impl Kept {
@@ -143,7 +156,9 @@ impl Outgoing {
             match &state.gate {
                 Gate::Closed(why) => return Some(Err(Error::disconnected(why.clone()))),
                 Gate::Open if state.bytes.len() >= MAX_WAITING => return None,
-                Gate::Open if forget && state.kept_bytes >= MAX_UNANSWERED => return None,
+                Gate::Open if forget && state.kept_bytes + state.adopted_bytes >= MAX_UNANSWERED => {
+                    return None
+                }
                 Gate::Open => {}
                 _ => return None,
             }
@@ -178,16 +193,45 @@ impl Outgoing {
     /// few short lines. `write` always runs, in order with everything that is sent; without a connection its lines
     /// are dropped.
     pub(crate) fn send_now(&self, write: impl FnOnce(&mut Vec<u8>)) {
-        let mut state = self.state.lock();
-        if matches!(state.gate, Gate::Restoring | Gate::Open) {
-            let queued = state.bytes.len();
-            write(&mut state.bytes);
-            if state.bytes.len() > queued {
-                drop(state);
-                self.work.notify(1);
+        self.update(|lines, _| {
+            write(lines);
+            Adoption::default()
+        });
+    }
+
+    /// Like [`Self::send_now`]. `write` also gets the kept lines, and may adopt them.
+    pub(crate) fn update(&self, write: impl FnOnce(&mut Vec<u8>, &VecDeque<Kept>) -> Adoption) {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let (queued, mut dropped) = (state.bytes.len(), Vec::new());
+        let is_attached = matches!(state.gate, Gate::Restoring | Gate::Open);
+        let adoption = write(if is_attached { &mut state.bytes } else { &mut dropped }, &state.kept);
+        if adoption.takes_kept {
+            state.kept.clear();
+            state.adopted_bytes += std::mem::take(&mut state.kept_bytes);
+        }
+        state.adopted_bytes -= adoption.released;
+        let has_work = state.bytes.len() > queued;
+        drop(guard);
+
+        if has_work {
+            self.work.notify(1);
+        }
+        if adoption.released > 0 {
+            self.room.notify(usize::MAX);
+        }
+    }
+
+    /// Waits until all adopted lines have been accepted or have failed.
+    pub(crate) async fn retried(&self) -> Result<(), Error> {
+        loop {
+            let change = self.room.listen();
+            match &*self.state.lock() {
+                State { adopted_bytes: 0, .. } => return Ok(()),
+                State { gate: Gate::Closed(why), .. } => return Err(Error::disconnected(why.clone())),
+                _ => {}
             }
-        } else {
-            write(&mut Vec::new());
+            change.await;
         }
     }
 

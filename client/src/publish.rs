@@ -61,7 +61,7 @@ impl<'a> PublishBuilder<'a> {
     /// Publishes, and waits for the hub's reply: the message's `seq`, and the number of subscribers.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the hub refuses the message. After [`Error::Timeout`] and [`Error::Disconnected`] it
+    /// [`Error::Refused`] if the hub refuses the message; `storage` is retried until the command timeout. After [`Error::Timeout`] and [`Error::Disconnected`] it
     /// may have been published or not.
     pub async fn send(self) -> Result<PublishedReply, Error> {
         let (client, line) = self.finish()?;

@@ -2,12 +2,16 @@
 //! I/O and reads no clock. The connection's task passes in what the hub sends; the client's handles use it for
 //! everything else.
 
+mod retry;
+
+pub(crate) use retry::Repeat;
+
 use crate::addresses::Known;
 use crate::error::Error;
 use crate::events::{self, Event};
 use crate::line::{self, Line};
 use crate::login::Login;
-use crate::outgoing::{checkpoint, Kept};
+use crate::outgoing::checkpoint;
 use crate::queue::{Queue, Receiver};
 use crate::routes::{Id, Routes};
 use futures::channel::oneshot;
@@ -16,7 +20,7 @@ use hubbub_shared::event::{self, Closing, Incoming, Notice, Request};
 use hubbub_shared::reply::{HelloReply, SubscribedReply};
 use hubbub_shared::{Code, Refusal};
 use serde_json::value::RawValue;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -40,6 +44,8 @@ pub(crate) struct Session {
     pub(crate) known: Known,
     /// Whether the user chose the name, so that it must be restored.
     named: bool,
+    /// Whether publishes have keys, and are kept until the hub has them.
+    pub(crate) keeps_publishes: bool,
     /// What to log in with on a new connection.
     pub(crate) login: Option<Login>,
     /// The `id` of the last command. `hello` has 0.
@@ -64,16 +70,8 @@ struct Pending {
     about: About,
     /// Whether it restores the client's state on a new connection.
     restores: bool,
-    /// What to repeat on the next connection if there is no reply.
+    /// What to send again after a `storage` refusal or a lost connection.
     repeat: Option<Repeat>,
-}
-
-/// A command that may be repeated.
-#[derive(Debug)]
-pub(crate) struct Repeat {
-    pub(crate) line: Arc<Vec<u8>>,
-    /// How many lines without acknowledgement were sent before it.
-    pub(crate) after: u64,
 }
 
 /// What the session must do when a reply arrives.
@@ -104,6 +102,12 @@ pub(crate) struct Effects {
     pub(crate) passed: Option<u64>,
     /// The hub's closing event.
     pub(crate) closing: Option<Closing>,
+    /// The hub has refused a command with `storage`, which is to be retried.
+    pub(crate) retries: bool,
+    /// The `storage` refusal of a publish without acknowledgement.
+    pub(crate) unidentified: Option<Refusal>,
+    /// Bytes of adopted publishes that have ended.
+    pub(crate) released: usize,
 }
 
 impl Session {
@@ -120,6 +124,7 @@ impl Session {
             socket_addrs: None,
             known: Known::default(),
             named,
+            keeps_publishes: false,
             login: None,
             last_id: 0,
             pending: HashMap::new(),
@@ -301,9 +306,13 @@ impl Session {
         effects: &mut Effects,
     ) {
         let Some(re) = re.filter(|re| re.get() != "null") else {
-            if let Err(refusal) = result {
-                self.refused.get_or_insert_with(|| refusal.clone());
-                self.tell(Event::Refused(refusal));
+            match result {
+                Err(refusal) if refusal.code == Code::Storage && self.keeps_publishes => {
+                    effects.retries = true;
+                    effects.unidentified.get_or_insert(refusal);
+                }
+                Err(refusal) => self.report(refusal),
+                Ok(_) => {}
             }
             return;
         };
@@ -312,11 +321,19 @@ impl Session {
             return;
         };
         // If nobody waits for it, it arrived after its timeout.
-        let Some(pending) = self.pending.remove(&id) else { return };
-        if pending.repeat.is_some() && matches!(&result, Err(refusal) if refusal.code == Code::Draining) {
-            // The hub did nothing, and is about to close the connection.
-            self.pending.insert(id, pending);
-            return;
+        let Some(mut pending) = self.pending.remove(&id) else { return };
+        if let (Some(repeat), Err(refusal)) = (&mut pending.repeat, &result) {
+            let retries = refusal.code == Code::Storage && repeat.retry_after(refusal);
+            // A draining hub did nothing, and is about to close the connection.
+            if retries || refusal.code == Code::Draining && repeat.survives_disconnect {
+                effects.retries |= retries;
+                self.pending.insert(id, pending);
+                return;
+            }
+        }
+        if let Some(bytes @ 1..) = pending.repeat.as_ref().map(Repeat::detached_bytes) {
+            effects.released += bytes;
+            return result.map_or_else(|refusal| self.report(refusal), drop);
         }
         match (&pending.about, &result) {
             (About::Other, _) => {}
@@ -360,7 +377,8 @@ impl Session {
 
     /// The connection is lost. Pending commands fail, except those that the next connection repeats.
     pub(crate) fn lost(&mut self, why: &str) {
-        for (_, pending) in self.pending.extract_if(|_, pending| pending.repeat.is_none()) {
+        let survives = |pending: &Pending| pending.repeat.as_ref().is_some_and(|it| it.survives_disconnect);
+        for (_, pending) in self.pending.extract_if(|_, pending| !survives(pending)) {
             if let Some(to) = pending.to {
                 drop(to.send(Err(Error::disconnected(why))));
             }
@@ -400,25 +418,6 @@ impl Session {
         self.restoring = (id - self.last_id) as usize;
         self.last_id = id;
         self.restoring == 0
-    }
-
-    /// Writes the lines that the last connection left without a reply, in the order in which they were sent.
-    pub(crate) fn repeat(&self, kept: &VecDeque<Kept>, lines: &mut Vec<u8>) {
-        let mut push = |line: &[u8]| {
-            lines.extend_from_slice(line.strip_suffix(b"}\n").unwrap_or(line));
-            lines.extend_from_slice(line::REPEAT);
-        };
-        let mut asked: Vec<_> =
-            self.pending.iter().filter_map(|(id, p)| Some((id, p.repeat.as_ref()?))).collect();
-        asked.sort_by_key(|(id, repeat)| (repeat.after, **id));
-        let mut kept = kept.iter().flat_map(Kept::lines).peekable();
-        for (_, repeat) in asked {
-            while let Some((_, line)) = kept.next_if(|(count, _)| *count <= repeat.after) {
-                push(line);
-            }
-            push(&repeat.line);
-        }
-        kept.for_each(|(_, line)| push(line));
     }
 
     /// Everything is restored.

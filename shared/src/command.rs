@@ -88,7 +88,7 @@ pub struct Verb {
 }
 
 /// The most arguments that a verb has.
-pub const MAX_ARGS: usize = 9;
+pub const MAX_ARGS: usize = 10;
 const _: () = {
     let mut at = 0;
     while at < VERBS.len() {
@@ -146,12 +146,12 @@ verbs! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "send a message to everyone who is subscribed to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
-         opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Channel);
+         opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel);
     Help "help" [] "[VERB]" "list the commands, or explain one" [opt("verb", Rest)] Nothing;
     Hello "hello" [] "" "introduce yourself and learn the hub's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly), opt("client", JsonOnly),
          opt("echo", JsonOnly), opt("heartbeat", JsonOnly), opt("follow", JsonOnly), opt("ids", JsonOnly),
-         opt("direct", JsonOnly)] Nothing JsonOnly;
+         opt("direct", JsonOnly), opt("ordered", JsonOnly)] Nothing JsonOnly;
     Name "name" ["nick", "set name", "get name"] "[NEW]" "show your name, or take a new one" [opt("name", Word)] Nothing;
     Whoami "whoami" [] "" "show what the hub knows about you" [] Nothing;
     Ip "ip" [] "" "show your address" [] Nothing;

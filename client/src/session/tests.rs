@@ -3,9 +3,13 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::events::Delivery;
+use crate::outgoing::Kept;
 use crate::queue::queue;
 use futures::{FutureExt, StreamExt};
 use hubbub_shared::names::Pattern;
+use hubbub_shared::Op;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 fn hello(name: &str) -> HelloReply {
     let json = format!(
@@ -160,7 +164,7 @@ fn what_was_not_answered_is_repeated_in_order() {
     let mut ask = |id: u64, after| {
         let (sender, receiver) = oneshot::channel();
         let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
-        session.expect(id, sender, About::Other, Some(Repeat { line, after }));
+        session.expect(id, sender, About::Other, Repeat::new(Op::Publish, line, true, true, after));
         receiver
     };
     let mut waiting = [ask(1, 0), ask(2, 0), ask(3, 1)];
@@ -175,6 +179,70 @@ fn what_was_not_answered_is_repeated_in_order() {
     assert_eq!(text(&lines), wanted.concat());
     feed(&mut session, &[r#"{"re":3,"ok":{}}"#, r#"{"re":2,"ok":{}}"#]);
     assert!(waiting.iter_mut().all(|answer| matches!(answer.try_recv(), Ok(Some(Ok(_))))));
+}
+
+const STORAGE: &str = r#""error":{"code":"storage","message":"down"}"#;
+
+/// Registers a command that was sent after so many lines without acknowledgement.
+fn sent(session: &mut Session, op: Op, has_key: bool, after: u64) -> oneshot::Receiver<Answer> {
+    let ((sender, receiver), id) = (oneshot::channel(), session.next_id());
+    let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
+    session.expect(id, sender, About::Other, Repeat::new(op, line, has_key, true, after));
+    receiver
+}
+
+fn retry_round(session: &mut Session, kept: &VecDeque<Kept>) -> Option<String> {
+    let mut lines = Vec::new();
+    session.retry(kept, &mut lines).then(|| text(&lines).replace('\n', " "))
+}
+
+#[test]
+fn a_retry_round_resends_all_unanswered_publishes_in_order() {
+    let (mut session, mut events) = session();
+    session.keeps_publishes = true;
+    let mut awaited = sent(&mut session, Op::Publish, true, 1);
+    let refusal = feed(&mut session, &[&format!(r#"{{"re":null,{STORAGE}}}"#)]).unidentified.unwrap();
+    let adopted = VecDeque::from([Kept::new(0, b"{\"n\":1}\n"), Kept::new(1, b"{\"n\":2}\n")]);
+    session.adopt(&adopted, &refusal, Instant::now());
+
+    let kept = VecDeque::from([Kept::new(2, b"{\"n\":3}\n")]);
+    let round = r#"{"n":1,"id":2,"resume":true} {"id":1} {"n":2,"id":3} {"n":3} "#;
+    assert_eq!(retry_round(&mut session, &kept).unwrap(), round);
+    assert_eq!(retry_round(&mut session, &kept).unwrap(), "", "the round is unanswered");
+
+    let effects = feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":1,"ok":{}}"#, r#"{"re":3,"ok":{}}"#]);
+    assert_eq!((effects.released, retry_round(&mut session, &kept)), (16, None));
+    assert!(awaited.try_recv().unwrap().unwrap().is_ok());
+    assert!(session.take_refused().is_none() && received(&mut events).is_empty());
+}
+
+#[test]
+fn only_commands_that_are_safe_to_repeat_are_retried() {
+    let retried = [(Op::Publish, true), (Op::Msg, true), (Op::Create, false), (Op::History, false)];
+    let refused = [(Op::Publish, false), (Op::Request, true), (Op::Schedule, false), (Op::Token, false)];
+    for (op, has_key) in retried.into_iter().chain(refused) {
+        let (mut session, _events) = session();
+        let mut answer = sent(&mut session, op, has_key, 0);
+        let effects = feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
+        assert_eq!(effects.retries, retried.contains(&(op, has_key)), "{op:?}");
+        assert_eq!(answer.try_recv().unwrap().is_none(), effects.retries, "{op:?}");
+    }
+}
+
+#[test]
+fn a_publish_without_acknowledgement_fails_at_its_timeout_with_all_reasons() {
+    let (mut session, mut events) = session();
+    let (now, timeout) = (Instant::now(), Duration::from_secs(5));
+    let kept = VecDeque::from([Kept::new(0, b"{\"n\":1}\n")]);
+    session.adopt(&kept, &Refusal::new(Code::Storage, "maybe stored"), now);
+    assert_eq!(session.expire(timeout, now + timeout / 2), 0);
+
+    retry_round(&mut session, &VecDeque::new()).unwrap();
+    assert_eq!(session.expire(timeout, now + timeout), 0, "the attempt may succeed");
+    feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
+    assert_eq!(session.expire(timeout, now + timeout), 8);
+    assert_eq!(session.take_refused().unwrap().message, "maybe stored; then: down");
+    assert_eq!(received(&mut events), ["Refused"]);
 }
 
 #[test]

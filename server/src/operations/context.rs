@@ -10,6 +10,7 @@ use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
+use crate::store::Fence;
 use crate::store::Store;
 use event_listener::Event;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
@@ -174,6 +175,8 @@ pub struct Caller {
     pub client: Option<Arc<Client>>,
     /// The rate limiter that its messages are charged to, if any.
     pub rate: Option<Arc<RateLimiter>>,
+    /// Keeps its durable publishes in order across failures, if it has asked for that.
+    pub fence: Option<Fence>,
 }
 
 impl Caller {
@@ -184,6 +187,7 @@ impl Caller {
             login: client.login(),
             rate: client.rate_limiter(),
             client: Some(client),
+            fence: None,
         }
     }
 
@@ -199,7 +203,7 @@ impl Caller {
             Ok(_) => name,
             Err(refusal) => default_name(&login.principal).ok_or(refusal)?,
         };
-        Ok(Caller { name, login: Some(login), client: None, rate: None })
+        Ok(Caller { name, login: Some(login), client: None, rate: None, fence: None })
     }
 
     /// Returns the identity that the caller acts under.

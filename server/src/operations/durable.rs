@@ -5,7 +5,7 @@ use super::context::Server;
 use super::enqueue::matching_groups;
 use super::publish::deliver;
 use crate::engine::GroupJob;
-use crate::store::{as_keep, as_stored, Job};
+use crate::store::{as_keep, as_stored, Fence, Job};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::tail::LocalPublisher;
@@ -52,6 +52,7 @@ pub struct Durable {
     groups: Vec<GroupId>,
     /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
     completes: Option<Lease>,
+    fence: Option<Fence>,
     /// Receives the result of a run with one message.
     receipt: Option<async_channel::Sender<Result<Option<Published>, Refusal>>>,
 }
@@ -93,8 +94,14 @@ impl Durable {
             parts: Vec::new(),
             groups: Vec::new(),
             completes: None,
+            fence: None,
             receipt: None,
         }
+    }
+
+    /// Makes the run fail if an earlier one with the same fence does.
+    pub fn behind(self, fence: Option<Fence>) -> Durable {
+        Durable { fence, ..self }
     }
 
     /// Queues a run of one message, and returns its receipt after the commit: `None` if the lease `completes` was lost.
@@ -223,6 +230,10 @@ impl Durable {
 impl Job for Durable {
     fn bytes(&self) -> usize {
         self.messages.memory()
+    }
+
+    fn fence(&self) -> Option<&Fence> {
+        self.fence.as_ref()
     }
 
     fn adds(&self) -> Vec<Adds> {

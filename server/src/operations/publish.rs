@@ -340,7 +340,7 @@ impl Server {
             let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
             if channel.is_durable() {
                 let run = Durable::new(&channel, &publisher, &caller.name, items, acks(), batch.stamp);
-                return run.submit(self).map(|()| Accepted::Committing);
+                return run.behind(caller.fence.clone()).submit(self).map(|()| Accepted::Committing);
             }
             deliver(&self.hub, &channel, &publisher, items, batch)?
         } else {

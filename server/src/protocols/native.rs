@@ -95,6 +95,7 @@ const DATA: usize = 1;
 const HEADERS: usize = 2;
 const REPLY: usize = 3;
 const ONCE: usize = 4;
+const RESUME: usize = 6;
 
 impl Session {
     /// A new connection.
@@ -212,6 +213,7 @@ impl Session {
         let follows = command.flag("follow")?.unwrap_or(false);
         let ids = command.flag("ids")?;
         let direct = command.flag("direct")?;
+        let ordered = command.flag("ordered")?;
         let heartbeat = match command.number("heartbeat")? {
             None => self.heartbeat,
             Some(0) => None,
@@ -245,6 +247,9 @@ impl Session {
         if let Some(ids) = ids {
             self.client.set_wants_ids(ids);
         }
+        if let Some(ordered) = ordered {
+            self.caller.fence = ordered.then(Default::default);
+        }
         self.echo = echo.unwrap_or(self.echo);
         self.heartbeat = heartbeat;
         let client = self.client.clone();
@@ -277,6 +282,10 @@ impl Session {
         batch: &mut Batch,
     ) -> Result<bool, Refusal> {
         self.has_spoken = true;
+        if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
+            self.flush_run(run, server, batch);
+            self.caller.fence = Some(Default::default());
+        }
         let name = match command.values[CHANNEL] {
             Some(Value::Text(name)) => Cow::Borrowed(name),
             _ => command.required("channel")?,

@@ -6,6 +6,7 @@
 
 pub mod acl;
 mod archive;
+mod fence;
 mod health;
 mod policy;
 mod saver;
@@ -13,6 +14,7 @@ mod transact;
 
 pub use acl::has_acl;
 pub use archive::{message, OnDisk};
+pub use fence::Fence;
 pub use policy::{as_keep, as_retention, RetentionPolicy};
 pub use saver::as_stored;
 
@@ -52,6 +54,10 @@ pub trait Job: Send {
     /// Returns whether it writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
         false
+    }
+    /// Returns the fence that it shares with the other jobs of its pipeline.
+    fn fence(&self) -> Option<&Fence> {
+        None
     }
     /// Writes it. It is on disk when the transaction is committed.
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
@@ -336,6 +342,15 @@ impl Writer {
 
     /// Writes the jobs in one transaction.
     fn commit(&mut self, mut jobs: Vec<Box<dyn Job>>) {
+        let refusal = |job: &dyn Job| job.fence().and_then(Fence::refusal);
+        let fenced: Vec<_> = jobs.extract_if(.., |job| refusal(&**job).is_some()).collect();
+        if !fenced.is_empty() {
+            self.finish(fenced, |job| refusal(job).map_or(Ok(()), Err));
+            if jobs.is_empty() {
+                return;
+            }
+        }
+
         let hub = self.saver.hub.clone();
         let doubts = self.doubts.len();
         jobs.splice(..0, self.doubts.drain(..));
@@ -372,8 +387,16 @@ impl Writer {
             }
         }
         let result = written.map_err(|error| health::refusal(&error));
+        if let Err(refusal) = &result {
+            jobs.iter().filter_map(|job| job.fence()).for_each(|fence| fence.close(refusal));
+        }
+        self.finish(jobs, |_| result.clone());
+    }
+
+    /// Passes jobs to the executor with their results.
+    fn finish(&self, jobs: Vec<Box<dyn Job>>, result: impl Fn(&dyn Job) -> Result<(), Refusal>) {
         let then = |job: Box<dyn Job>| -> Then {
-            let result = result.clone();
+            let result = result(&*job);
             Box::new(move |hub, batch| job.finish(result, hub, batch))
         };
         let _ = self.results.send_blocking(jobs.into_iter().map(then).collect());

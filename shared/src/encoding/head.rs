@@ -23,7 +23,7 @@ impl Head {
     /// options. Otherwise forgets the old head.
     pub fn learn(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
-        let [Some(channel), Some(data), None, None, None, ..] = command.values else { return };
+        let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else { return };
         if command.verb.op != Op::Publish || command.id.is_some() {
             return;
         }
@@ -40,7 +40,8 @@ impl Head {
     /// [`Self::payload_elsewhere`] finds the next key.
     pub fn learn_key(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
-        let [Some(_), Some(Value::Json(data)), None, None, Some(Value::Json(key)), None, ..] = command.values
+        let [Some(_), Some(Value::Json(data)), None, None, Some(Value::Json(key)), None, None, ..] =
+            command.values
         else {
             return;
         };

@@ -1,9 +1,10 @@
 //! Kept channels: what was acknowledged is on disk, whatever happens to the server.
 
 use hubbub_tests::transcript::play;
-use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub};
+use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub, Program};
 use serde_json::{json, Value};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -20,6 +21,8 @@ on_every_store!(
     a_publisher_notices_that_a_channel_is_kept_now,
     rules_have_old_messages_deleted,
     a_key_is_known_after_a_crash,
+    pipelined_lines_are_retried_in_order_and_stored_once,
+    a_failed_publish_fences_the_pipeline_until_it_resumes,
     no_acknowledged_message_is_lost_however_often_the_server_is_killed,
 );
 
@@ -206,4 +209,51 @@ fn no_acknowledged_message_is_lost_however_often_the_server_is_killed(disk: &Dis
     }
     assert!(total > kills(), "{total} messages were acknowledged");
     println!("{total} acknowledged messages survived {} kills", kills());
+}
+
+/// Makes the commits of keyed publishes fail, or succeed again.
+fn set_failing(disk: &Disk, is_failing: bool) {
+    let (from, to) = if is_failing { ("once", "unavailable") } else { ("unavailable", "once") };
+    disk.sql(&format!("ALTER TABLE {from} RENAME TO {to}"));
+}
+
+fn stored(hub: &Hub) -> Vec<Value> {
+    let reply = hub.operator().ask("history orders 1000");
+    reply.json()["messages"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
+}
+
+fn pipelined_lines_are_retried_in_order_and_stored_once(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "orders=1d"]).start();
+    let mut publisher = Program::hubbub(&hub, ["-t", "1d", "pub", "orders", "-"]);
+    let mut input = publisher.stdin();
+    let lines: Vec<String> = (0..900).map(|n| n.to_string()).collect();
+
+    set_failing(disk, true);
+    writeln!(input, "{}", lines[..600].join("\n")).unwrap();
+    hub.logged("messages of kept channels are refused");
+    set_failing(disk, false);
+    writeln!(input, "{}", lines[600..].join("\n")).unwrap();
+    drop(input);
+
+    publisher.finish().ok();
+    assert_eq!(stored(&hub), lines);
+}
+
+fn a_failed_publish_fences_the_pipeline_until_it_resumes(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "orders=1d"]).start();
+    let publish = |n: u32, resume: bool| json!({"op": "publish", "channel": "orders", "data": n, "once": format!("k{n}"), "resume": resume});
+    let (mut ordered, mut other) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
+    ordered.ask_object(json!({"op": "hello", "ordered": true})).ok();
+
+    set_failing(disk, true);
+    assert_eq!(ordered.ask_object(publish(1, false)).code(), "storage");
+    assert_eq!(other.ask_object(publish(8, false)).code(), "storage");
+    set_failing(disk, false);
+    other.ask_object(publish(9, false)).ok();
+    assert_eq!(ordered.ask_object(publish(2, false)).code(), "storage");
+    ordered.ask("publish chat live").ok();
+
+    ordered.ask_object(publish(1, true)).ok();
+    ordered.ask_object(publish(2, false)).ok();
+    assert_eq!(stored(&hub), [9, 1, 2]);
 }

@@ -74,6 +74,7 @@ pub fn find(name: &str) -> Result<&'static Verb, Problem> {
 }
 
 /// The arguments of a request as text, for as long as the command lives.
+#[allow(clippy::large_enum_variant)] // one lives on the stack per request; a box would cost an allocation
 pub enum Arguments<'a> {
     /// From the query, in the order of the verb's arguments.
     Words([Option<Cow<'a, str>>; MAX_ARGS]),
