@@ -9,6 +9,7 @@ pub mod binaries;
 pub mod brokers;
 pub mod canary;
 pub mod client;
+mod clock;
 pub mod cluster;
 pub mod disk;
 pub mod http;
@@ -29,6 +30,7 @@ pub mod workloads;
 
 pub use canary::Canary;
 pub use client::{Client, Event, Reply};
+pub use clock::Clock;
 pub use cluster::Cluster;
 pub use disk::Disk;
 pub use hub::Hub;

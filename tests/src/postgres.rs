@@ -16,6 +16,7 @@ pub struct Postgres {
     /// The shell that has started it.
     child: Child,
     port: u16,
+    settings: Vec<String>,
     folder: tempfile::TempDir,
 }
 
@@ -88,10 +89,17 @@ impl Postgres {
     }
 
     fn run(folder: tempfile::TempDir, settings: &[&str]) -> Postgres {
+        let port = port::reserve().port();
+        let settings: Vec<String> = settings.iter().map(|setting| (*setting).to_owned()).collect();
+        let server = Postgres { child: Postgres::spawn(&folder, port, &settings), port, settings, folder };
+        server.wait_ready();
+        server
+    }
+
+    fn spawn(folder: &tempfile::TempDir, port: u16, settings: &[String]) -> Child {
         // The shell ends the server and removes its files when this process ends, however that ends.
         const WATCH: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
-        let port = port::reserve().port();
         let (log, program) = (folder.path().join("log"), command("postgres"));
         let mut shell = Command::new("sh");
         shell.args(["-c", WATCH]).arg(folder.path()).arg(program.get_program()).args(program.get_args());
@@ -101,19 +109,24 @@ impl Postgres {
             .args(["-p", &port.to_string(), "-k"])
             .arg(folder.path());
         let own = ["listen_addresses=127.0.0.1", "max_connections=400", "dynamic_shared_memory_type=mmap"];
-        shell.args(own.iter().chain(settings).flat_map(|setting| ["-c", setting])).current_dir("/");
+        shell
+            .args(
+                own.into_iter()
+                    .chain(settings.iter().map(String::as_str))
+                    .flat_map(|setting| ["-c", setting]),
+            )
+            .current_dir("/");
         shell
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(fs::File::create(&log).expect("a log can be made"));
-        let server = Postgres { child: shell.spawn().expect("it starts"), port, folder };
-        let ready = wait::within(3 * wait::PATIENCE, || server.try_sql("postgres", "SELECT 1").ok());
-        assert!(
-            ready.is_some(),
-            "PostgreSQL did not start:\n{}",
-            fs::read_to_string(log).unwrap_or_default()
-        );
-        server
+        shell.spawn().expect("it starts")
+    }
+
+    fn wait_ready(&self) {
+        let ready = wait::within(3 * wait::PATIENCE, || self.try_sql("postgres", "SELECT 1").ok());
+        let log = || fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+        assert!(ready.is_some(), "PostgreSQL did not start:\n{}", log());
     }
 
     /// A server that has everything that this one has, and follows it.
@@ -194,6 +207,23 @@ impl Postgres {
         // Meanwhile it starts no others, and those that end keep their pids.
         first.pause();
         first.children().into_iter().chain([first]).for_each(|process| process.signal(Signal::KILL));
+        self.wait_end();
+    }
+
+    /// Shuts it down as `pg_ctl stop` does: open transactions are rolled back.
+    pub fn stop(&mut self) {
+        self.process().signal(Signal::INT);
+        self.wait_end();
+    }
+
+    /// Starts it again after [`Postgres::stop`], on the same port.
+    pub fn restart(&mut self) {
+        self.child = Postgres::spawn(&self.folder, self.port, &self.settings);
+        self.wait_ready();
+    }
+
+    /// Waits until it has ended, and keeps its files.
+    fn wait_end(&mut self) {
         let _ = self.child.stdin.take().map(|mut shell| shell.write_all(b"keep\n"));
         let _ = self.child.wait();
     }

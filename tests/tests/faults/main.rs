@@ -1,11 +1,14 @@
 //! Real servers under load and under faults, and a checker of what the documents promise. The faults come from a
 //! seed, which is printed with them. `HUBBUB_FAULTS_MINUTES` sets how long it goes on, and `HUBBUB_SEED` selects other faults.
+//!
+//! The test in this file covers live traffic on the mesh. [`durable`] covers what is in the database.
 
 #![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
 
 mod answers;
 mod clients;
 mod delivery;
+mod durable;
 mod events;
 mod faults;
 mod lists;

@@ -19,6 +19,7 @@ macro_rules! promises {
         pub const ALL: &[Promise] = &[$($($name,)*)*];
     };
 }
+pub(crate) use promises;
 
 promises! {
     "protocol.md":

@@ -223,7 +223,7 @@ fn lists_that_differ_are_found() {
 #[test]
 fn the_documents_still_say_so() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    for promise in promises::ALL {
+    for promise in promises::ALL.iter().chain(crate::durable::ledger::ALL) {
         let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains(promise.says), "docs/{} does not say {:?}", promise.document, promise.says);

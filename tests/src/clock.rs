@@ -1,0 +1,45 @@
+//! A wall clock for hubs that a test can set while they run, through libfaketime. Their monotonic clock stays real.
+
+use crate::hub::Builder;
+use crate::prerequisite;
+use std::fs;
+use std::path::PathBuf;
+
+/// A clock that starts at the real time.
+pub struct Clock {
+    library: PathBuf,
+    dir: tempfile::TempDir,
+}
+
+impl Clock {
+    /// Creates a clock. libfaketime is a [`prerequisite`].
+    pub fn new() -> Option<Clock> {
+        let architectures =
+            fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
+        let directories = architectures.chain(["/usr/lib".into(), "/usr/lib64".into()]);
+        let library =
+            directories.map(|path| path.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
+        let library =
+            prerequisite::require("libfaketime", prerequisite::INSTALL, library.ok_or("not found"))?;
+
+        let clock = Clock { library, dir: tempfile::tempdir().expect("a temporary folder can be made") };
+        clock.set_offset(0);
+        Some(clock)
+    }
+
+    /// Makes a hub use this clock.
+    pub fn apply(&self, hub: Builder) -> Builder {
+        hub.env("LD_PRELOAD", &self.library.to_string_lossy())
+            .env("FAKETIME_TIMESTAMP_FILE", &self.dir.path().join("offset").to_string_lossy())
+            .env("FAKETIME_CACHE_DURATION", "1")
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .env("NO_FAKE_STAT", "1")
+    }
+
+    /// Sets the clock ahead of the real time by so many seconds. Hubs follow within two seconds.
+    pub fn set_offset(&self, seconds: i64) {
+        let next = self.dir.path().join("next");
+        fs::write(&next, format!("{seconds:+}\n")).expect("the folder is writable");
+        fs::rename(next, self.dir.path().join("offset")).expect("the folder is writable");
+    }
+}

@@ -1,0 +1,314 @@
+//! Records what the hub has acknowledged and what clients have observed, and finds the differences. It does no I/O.
+//!
+//! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An observation may precede the
+//! acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which bounds memory.
+
+use crate::promises::{promises, Found, Promise};
+use crate::record::Time;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+promises! {
+    "history.md":
+    CURSOR "what you missed comes first, then everything new, without a gap",
+    "client.md":
+    DELIVERED_ONCE "and nothing comes twice",
+    ORDER "Messages keep their order, and are stored once.",
+    "protocol.md":
+    JOB_DONE "Every message is done at least once",
+    ACK_IS_FINAL "`ack` and `nack` are answered once they are committed.",
+    SCHEDULE_ONCE "exactly once if the channel is durable",
+    CANCELLED "cancel a message that was to be published later",
+    "access.md":
+    REVOKED "it is committed and then takes effect, or it fails with `storage`",
+    "mqtt.md":
+    SESSION "A client may come back to any of them, and gets what it missed",
+    "http.md":
+    ATTACHMENT "Files are stored in the database, so every server serves them",
+}
+
+/// The number of servers, and of subscribers to the pattern.
+pub const SERVERS: usize = 3;
+/// For so many rounds, an item is watched for duplicates, and attachments and revocations are verified again.
+pub const RETAINED_ROUNDS: usize = 3;
+
+/// The kinds of items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A durable message, which every subscriber must receive.
+    Message,
+    Job,
+    /// A schedule that nobody tries to cancel.
+    Schedule,
+    Cancellation,
+    /// A message for the persistent MQTT session.
+    Mqtt,
+    /// An attachment, which every server must serve.
+    Attachment,
+    /// The revocation of a token, which every server must refuse.
+    Revocation,
+}
+
+/// All of them.
+pub const KINDS: [Kind; 7] = [
+    Kind::Message,
+    Kind::Job,
+    Kind::Schedule,
+    Kind::Cancellation,
+    Kind::Mqtt,
+    Kind::Attachment,
+    Kind::Revocation,
+];
+
+/// Something that a client or the harness has observed. `slot` is the index of a server, whatever its current name.
+#[derive(Debug, Clone)]
+pub enum Fact {
+    /// A server is about to start.
+    Starting {
+        slot: usize,
+        server: String,
+    },
+    /// The hub has acknowledged an item other than an attachment or a revocation.
+    Acknowledged(Kind, u64),
+    /// A subscriber has received a durable message. A stream is one publisher on one channel.
+    Received {
+        id: u64,
+        subscriber: usize,
+        stream: String,
+    },
+    JobDelivered {
+        id: u64,
+        attempt: u32,
+    },
+    /// A worker has done a job, and is about to acknowledge it.
+    JobProcessed(u64),
+    /// The hub has confirmed a worker's `ack`.
+    JobAcked {
+        id: u64,
+        attempt: u32,
+    },
+    /// The history contains a scheduled message.
+    Fired {
+        id: u64,
+        seq: u64,
+    },
+    MqttReceived(u64),
+    /// A `CONNACK` says that the session is not present.
+    SessionLost,
+    Uploaded {
+        id: u64,
+        path: String,
+    },
+    /// A server has served an attachment with the right content.
+    Downloaded {
+        id: u64,
+        slot: usize,
+    },
+    /// A server has answered 404, or with other content.
+    Damaged {
+        id: u64,
+        slot: usize,
+    },
+    /// A server has confirmed the deletion of a token.
+    Revoked {
+        id: u64,
+        secret: String,
+        server: String,
+    },
+    /// A server has answered a login that began after the revocation.
+    Login {
+        id: u64,
+        slot: usize,
+        server: String,
+        is_accepted: bool,
+    },
+}
+
+#[derive(Debug, Default)]
+struct Item {
+    round: usize,
+    /// Set when the hub has acknowledged it.
+    kind: Option<Kind>,
+    /// The path of an attachment, or the secret of a token.
+    handle: String,
+    /// The subscribers or slots that have confirmed it. Kinds with one observer use 0.
+    observers: BTreeSet<usize>,
+    /// The highest attempt with which a job was delivered, and those that were acknowledged.
+    last_attempt: u32,
+    acked_attempts: Vec<u32>,
+    /// The sequence numbers under which a schedule was published.
+    seqs: BTreeSet<u64>,
+    /// The servers that may not know of a revocation yet: they were frozen, or the database was down.
+    lagging: BTreeSet<String>,
+}
+
+/// An acknowledged item that an observer has not confirmed.
+#[derive(Debug)]
+pub struct Outstanding {
+    pub kind: Kind,
+    pub id: u64,
+    pub handle: String,
+    pub observer: usize,
+}
+
+/// The items of the last rounds.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    pub found: Found,
+    round: usize,
+    items: BTreeMap<u64, Item>,
+    /// Items up to this id were dropped.
+    dropped: u64,
+    servers: [String; SERVERS],
+    /// The last id that each subscriber has received of each stream.
+    last: HashMap<(usize, String), u64>,
+}
+
+impl Ledger {
+    /// Records a fact, and the promise that it breaks.
+    pub fn note(&mut self, at: Time, fact: &Fact) {
+        if let Some(promise) = self.apply(fact) {
+            self.found.push(promise, at, format!("{fact:?}"));
+        }
+    }
+
+    fn apply(&mut self, fact: &Fact) -> Option<Promise> {
+        match fact {
+            Fact::Starting { slot, server } => self.servers[*slot].clone_from(server),
+            Fact::Acknowledged(kind, id) => {
+                let item = self.item(*id)?;
+                item.kind = Some(*kind);
+                return (*kind == Kind::Cancellation && !item.seqs.is_empty()).then_some(CANCELLED);
+            }
+            Fact::Received { id, subscriber, stream } => {
+                if !self.item(*id)?.observers.insert(*subscriber) {
+                    return Some(DELIVERED_ONCE);
+                }
+                let last = self.last.insert((*subscriber, stream.clone()), *id);
+                return (last > Some(*id)).then_some(ORDER);
+            }
+            // A slow worker may read an earlier attempt after the acknowledgement, so only the attempts tell the order.
+            Fact::JobDelivered { id, attempt } => {
+                let item = self.item(*id)?;
+                item.last_attempt = item.last_attempt.max(*attempt);
+                return item.acked_attempts.iter().any(|acked| acked < attempt).then_some(ACK_IS_FINAL);
+            }
+            Fact::JobAcked { id, attempt } => {
+                let item = self.item(*id)?;
+                item.acked_attempts.push(*attempt);
+                return (item.acked_attempts.len() > 1 || item.last_attempt > *attempt)
+                    .then_some(ACK_IS_FINAL);
+            }
+            Fact::Fired { id, seq } => {
+                let item = self.item(*id)?;
+                item.observers.insert(0);
+                if item.seqs.insert(*seq) {
+                    let is_cancelled = item.kind == Some(Kind::Cancellation);
+                    return is_cancelled
+                        .then_some(CANCELLED)
+                        .or((item.seqs.len() > 1).then_some(SCHEDULE_ONCE));
+                }
+            }
+            Fact::JobProcessed(id) | Fact::MqttReceived(id) => drop(self.item(*id)?.observers.insert(0)),
+            Fact::SessionLost => return Some(SESSION),
+            Fact::Uploaded { id, path } => {
+                let item = self.item(*id)?;
+                (item.kind, item.handle) = (Some(Kind::Attachment), path.clone());
+            }
+            Fact::Downloaded { id, slot } => drop(self.item(*id)?.observers.insert(*slot)),
+            Fact::Damaged { id, slot } => {
+                return self.item(*id)?.observers.insert(*slot).then_some(ATTACHMENT)
+            }
+            Fact::Revoked { id, secret, server } => {
+                let lagging = self.servers.iter().filter(|other| *other != server).cloned().collect();
+                let item = self.item(*id)?;
+                (item.kind, item.handle, item.lagging) = (Some(Kind::Revocation), secret.clone(), lagging);
+            }
+            Fact::Login { id, slot, server, is_accepted } => {
+                let item = self.item(*id)?;
+                if *is_accepted {
+                    return (!item.lagging.contains(server)).then_some(REVOKED);
+                }
+                item.observers.insert(*slot);
+            }
+        }
+        None
+    }
+
+    fn item(&mut self, id: u64) -> Option<&mut Item> {
+        let round = self.round;
+        (id > self.dropped).then(|| self.items.entry(id).or_insert_with(|| Item { round, ..Item::default() }))
+    }
+
+    /// Returns how many items of a kind the hub has acknowledged in this round.
+    pub fn acknowledged(&self, kind: Kind) -> usize {
+        self.items.values().filter(|item| item.round == self.round && item.kind == Some(kind)).count()
+    }
+
+    /// Returns the id and the secret of the most recently revoked tokens.
+    pub fn last_revoked(&self, count: usize) -> Vec<(u64, String)> {
+        let revoked = self.items.iter().rev().filter(|(_, item)| item.kind == Some(Kind::Revocation));
+        revoked.take(count).map(|(id, item)| (*id, item.handle.clone())).collect()
+    }
+
+    /// Requires every server to confirm all attachments and revocations again. Call it when the faults are over.
+    pub fn reverify(&mut self) {
+        for item in self.items.values_mut() {
+            if matches!(item.kind, Some(Kind::Attachment | Kind::Revocation)) {
+                item.observers.clear();
+            }
+        }
+    }
+
+    /// Returns the confirmations that are still due.
+    pub fn outstanding(&self) -> Vec<Outstanding> {
+        let mut all = Vec::new();
+        for (id, item) in &self.items {
+            let Some(kind) = item.kind else { continue };
+            let observers = match kind {
+                Kind::Attachment | Kind::Revocation => SERVERS,
+                _ if item.round < self.round => 0,
+                Kind::Message => SERVERS,
+                Kind::Job | Kind::Schedule | Kind::Mqtt => 1,
+                Kind::Cancellation => 0,
+            };
+            let missing = (0..observers).filter(|observer| !item.observers.contains(observer));
+            all.extend(missing.map(|observer| Outstanding {
+                kind,
+                id: *id,
+                handle: item.handle.clone(),
+                observer,
+            }));
+        }
+        all
+    }
+
+    /// Ends a round. Whatever is outstanding is lost.
+    pub fn settle(&mut self, at: Time) {
+        for Outstanding { kind, id, observer, .. } in self.outstanding() {
+            let promise = match kind {
+                Kind::Message => CURSOR,
+                Kind::Job => JOB_DONE,
+                Kind::Schedule | Kind::Cancellation => SCHEDULE_ONCE,
+                Kind::Mqtt => SESSION,
+                Kind::Attachment => ATTACHMENT,
+                Kind::Revocation => REVOKED,
+            };
+            self.found.push(promise, at, format!("{kind:?} {id} was never confirmed by observer {observer}"));
+        }
+
+        self.round += 1;
+        self.last.clear();
+        self.items.values_mut().for_each(|item| item.lagging.clear());
+        while let Some(oldest) = self.items.first_entry() {
+            if oldest.get().round + RETAINED_ROUNDS > self.round {
+                break;
+            }
+            self.dropped = oldest.remove_entry().0;
+        }
+    }
+
+    /// Returns the number of items in memory.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+}

@@ -1,0 +1,150 @@
+//! Checks that acknowledged state survives on both stores while servers are replaced, frozen and skewed, and the database is down.
+//!
+//! Each round runs the [`workload`] during the faults of the [`rig`], heals everything, and waits until the [`ledger`] balances.
+
+pub mod ledger;
+mod rig;
+mod tests;
+mod wire;
+mod workload;
+
+use crate::setting;
+use fastrand::Rng;
+use hubbub_tests::disk::Store;
+use hubbub_tests::wait;
+use ledger::{Fact, Ledger, KINDS};
+use rig::{Plan, Rig};
+use std::fmt::Arguments;
+use std::fs::File;
+use std::io::{LineWriter, Write};
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use workload::Workload;
+
+/// The seed unless `HUBBUB_SEED` is set.
+const DEFAULT_SEED: u64 = 1;
+/// How long the hub may take to deliver everything after the faults: clock skew and leases, on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// The ledger, and a transcript of the current round for debugging.
+struct Journal {
+    ledger: Mutex<Ledger>,
+    transcript: Mutex<Option<LineWriter<File>>>,
+    started: Instant,
+}
+
+impl Journal {
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap()
+    }
+
+    fn note(&self, fact: Fact) {
+        self.comment(format_args!("{fact:?}"));
+        self.ledger().note(self.started.elapsed(), &fact);
+    }
+
+    /// Writes only to the transcript.
+    fn comment(&self, text: Arguments<'_>) {
+        if let Some(file) = &mut *self.transcript.lock().unwrap() {
+            writeln!(file, "{:.3} {text}", self.started.elapsed().as_secs_f64()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn acknowledged_state_survives_on_sqlite() {
+    run(Store::Sqlite);
+}
+
+#[test]
+fn acknowledged_state_survives_on_postgres() {
+    run(Store::Postgres);
+}
+
+fn run(store: Store) {
+    let seed = setting("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
+    let duration = Duration::from_secs(60 * setting("HUBBUB_FAULTS_MINUTES").unwrap_or(0));
+    let mut rng = Rng::with_seed(seed);
+    let journal = Journal { ledger: Mutex::default(), transcript: Mutex::default(), started: Instant::now() };
+    let Some(mut rig) = Rig::start(store, &journal) else { return };
+
+    let mut operator = rig.hub(0).operator();
+    operator.ask("account add ann role=admin").ok();
+    operator.ask("account add bob").ok();
+    let token = operator.ask("token create ann").json()["token"].as_str().unwrap().to_owned();
+    for slot in 0..ledger::SERVERS {
+        let login = || rig.hub(slot).client(hubbub_tests::Encoding::Json).ask(&format!("login {token}"));
+        wait::until("the token to be known", || login().whole().get("ok").map(drop));
+    }
+    let workload = Workload::new(&journal, rig.addrs, token);
+
+    let mut failures = String::new();
+    for round in 0.. {
+        let path =
+            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{store:?}-{seed}-{round}.log"));
+        *journal.transcript.lock().unwrap() = Some(LineWriter::new(File::create(&path).unwrap()));
+        let plan = Plan::choose(&mut rng);
+        println!(
+            "{store:?}, HUBBUB_SEED={seed}, round {round} at {:.1?}: {plan:?}",
+            journal.started.elapsed()
+        );
+
+        let faults = || {
+            let has_begun = |kind: &_| journal.ledger().acknowledged(*kind) > 0;
+            wait::until("an item of every kind", || KINDS.iter().all(has_begun).then_some(()));
+            rig.inject(&plan, &journal);
+        };
+        workload.run(&mut rng, faults, || settle(&workload, &journal));
+        rig.wait_joined();
+
+        let mut ledger = journal.ledger();
+        let counts = KINDS.map(|kind| (kind, ledger.acknowledged(kind)));
+        println!(
+            "{store:?}, round {round} ended at {:.1?}: {counts:?}; {} in memory",
+            journal.started.elapsed(),
+            ledger.len()
+        );
+        ledger.settle(journal.started.elapsed());
+        let found = std::mem::take(&mut ledger.found);
+        if found.0.is_empty() {
+            std::fs::remove_file(&path).unwrap();
+        } else {
+            found.0.iter().for_each(|violation| journal.comment(format_args!("{violation:?}")));
+            rig.save_logs(&journal);
+            let failure = format!(
+                "round {round}: {plan:?}\n{}the transcript is in {}\n\n",
+                found.report(),
+                path.display()
+            );
+            print!("{failure}");
+            failures += &failure;
+        }
+        if journal.started.elapsed() >= duration {
+            break;
+        }
+    }
+    assert!(failures.is_empty(), "promises were broken with HUBBUB_SEED={seed}:\n{failures}");
+}
+
+/// Waits until everything that was acknowledged is confirmed, and nothing more can be delivered.
+fn settle(workload: &Workload<'_>, journal: &Journal) {
+    journal.comment(format_args!("settling"));
+    journal.ledger().reverify();
+    let mut audit = Ok(false);
+    let balanced = wait::within(PATIENCE, || {
+        audit = workload.audit();
+        let is_done = matches!(audit, Ok(true)) && journal.ledger().outstanding().is_empty();
+        if !is_done {
+            // An audit costs the servers more than the usual pause of a wait allows for.
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        is_done.then_some(())
+    });
+
+    let mut ledger = journal.ledger();
+    if balanced.is_none() && ledger.outstanding().is_empty() {
+        let what = format!("jobs or schedules are stuck in the database: {audit:?}");
+        ledger.found.push(ledger::JOB_DONE, journal.started.elapsed(), what);
+    }
+}

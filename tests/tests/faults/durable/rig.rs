@@ -1,0 +1,195 @@
+//! Three disposable servers on one database, and the faults that are injected into them.
+
+use super::ledger::{Fact, SERVERS};
+use super::Journal;
+use fastrand::Rng;
+use hubbub_tests::cluster::wait_one_hub;
+use hubbub_tests::disk::Store;
+use hubbub_tests::postgres::Postgres;
+use hubbub_tests::{hub, port, wait, Clock, Hub};
+use std::fs::File;
+use std::net::SocketAddr;
+use std::thread::sleep;
+use std::time::Duration;
+
+/// The largest offset of a server's clock, in seconds.
+const MAX_SKEW_S: i64 = 20;
+
+/// A fault. Servers are named by their slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// SIGKILL. The replacement has a new name and an empty data directory.
+    Replace(usize),
+    /// SIGSTOP.
+    Freeze(usize),
+    /// PostgreSQL is stopped, or a process that does nothing holds SQLite's write lock.
+    Outage,
+}
+
+/// Faults that overlap, each with the time until the next one begins or all of them end.
+pub type Episode = Vec<(Fault, Duration)>;
+
+/// The faults of one round.
+#[derive(Debug)]
+pub struct Plan {
+    /// The slot whose clock is wrong during all episodes, and by how many seconds.
+    pub skew: (usize, i64),
+    pub episodes: Vec<Episode>,
+}
+
+impl Plan {
+    /// Chooses three episodes, each of which begins with another kind of fault. One server always keeps running.
+    pub fn choose(rng: &mut Rng) -> Plan {
+        let mut kinds = [0, 1, 2];
+        rng.shuffle(&mut kinds);
+        let fault = |kind, slot| [Fault::Replace(slot), Fault::Freeze(slot), Fault::Outage][kind];
+        let mut episode = |kind| {
+            let slot = rng.usize(..SERVERS);
+            let first = fault(kind, slot);
+            let second = fault(rng.usize(..3), (slot + rng.usize(1..SERVERS)) % SERVERS);
+            // Links, leases and the wait for SQLite's lock time out after five seconds.
+            let total_ms = if rng.bool() { rng.u64(500..3_000) } else { rng.u64(5_500..8_000) };
+            let split_ms = rng.u64(..total_ms);
+            let steps = if first == second {
+                vec![(first, total_ms)]
+            } else {
+                vec![(first, split_ms), (second, total_ms - split_ms)]
+            };
+            steps.into_iter().map(|(fault, ms)| (fault, Duration::from_millis(ms))).collect()
+        };
+        let episodes = kinds.map(&mut episode).into();
+        Plan { skew: (rng.usize(..SERVERS), rng.i64(-MAX_SKEW_S..=MAX_SKEW_S)), episodes }
+    }
+}
+
+/// The servers and their database.
+pub struct Rig {
+    // Field order matters: the servers must end before their database.
+    hubs: [Option<Hub>; SERVERS],
+    /// The client address of each slot, which a replacement takes over.
+    pub addrs: [SocketAddr; SERVERS],
+    clocks: Vec<Clock>,
+    started: usize,
+    postgres: Option<(Postgres, String)>,
+    sqlite_lock: Option<File>,
+    dir: tempfile::TempDir,
+}
+
+impl Rig {
+    /// Starts everything. Returns `None` if a prerequisite is missing.
+    pub fn start(store: Store, journal: &Journal) -> Option<Rig> {
+        let clocks = (0..SERVERS).map(|_| Clock::new()).collect::<Option<_>>()?;
+        let postgres = match store {
+            Store::Sqlite => None,
+            Store::Postgres => {
+                let server = Postgres::start(&["fsync=off"])?;
+                let url = server.database();
+                Some((server, url))
+            }
+        };
+        let mut rig = Rig {
+            hubs: Default::default(),
+            addrs: std::array::from_fn(|_| port::reserve()),
+            clocks,
+            started: 0,
+            postgres,
+            sqlite_lock: None,
+            dir: tempfile::tempdir().unwrap(),
+        };
+        (0..SERVERS).for_each(|slot| rig.start_server(slot, journal));
+        rig.wait_joined();
+        Some(rig)
+    }
+
+    /// Returns the running server of a slot.
+    pub fn hub(&self, slot: usize) -> &Hub {
+        self.hubs[slot].as_ref().expect("it runs")
+    }
+
+    /// Injects the faults. Afterwards all servers run, and their clocks are right.
+    pub fn inject(&mut self, plan: &Plan, journal: &Journal) {
+        let (skewed, seconds) = plan.skew;
+        self.clocks[skewed].set_offset(seconds);
+        for episode in &plan.episodes {
+            // These sleeps are the durations of faults and of the recovery between them, not waits for something.
+            sleep(Duration::from_millis(1_500));
+            for (fault, duration) in episode {
+                journal.comment(format_args!("begin {fault:?}"));
+                self.begin(*fault, journal);
+                sleep(*duration);
+            }
+
+            // A server cannot start without the database, which a frozen one may have locked.
+            let mut faults: Vec<Fault> = episode.iter().map(|(fault, _)| *fault).collect();
+            faults.sort_by_key(|fault| matches!(fault, Fault::Replace(_)));
+            for fault in faults {
+                self.end(fault, journal);
+                journal.comment(format_args!("end {fault:?}"));
+            }
+        }
+        self.clocks[skewed].set_offset(0);
+    }
+
+    /// Copies the logs of the running servers to the journal.
+    pub fn save_logs(&self, journal: &Journal) {
+        self.hubs.iter().flatten().for_each(|hub| save_log(hub, journal));
+    }
+
+    fn begin(&mut self, fault: Fault, journal: &Journal) {
+        match (fault, &mut self.postgres) {
+            (Fault::Replace(slot), _) => {
+                let mut hub = self.hubs[slot].take().expect("it runs");
+                save_log(&hub, journal);
+                assert!(hub.is_running(), "a server has ended by itself");
+                hub.kill();
+            }
+            (Fault::Freeze(slot), _) => self.hub(slot).process().pause(),
+            (Fault::Outage, Some((server, _))) => server.stop(),
+            (Fault::Outage, None) => {
+                let lock = File::open(self.dir.path().join("data/hubbub.db.lock")).unwrap();
+                // If it stays locked, a frozen server holds it.
+                self.sqlite_lock =
+                    wait::within(Duration::from_secs(2), || lock.try_lock().ok()).map(|()| lock);
+            }
+        }
+    }
+
+    fn end(&mut self, fault: Fault, journal: &Journal) {
+        match (fault, &mut self.postgres) {
+            (Fault::Replace(slot), _) => self.start_server(slot, journal),
+            (Fault::Freeze(slot), _) => self.hub(slot).process().resume(),
+            (Fault::Outage, Some((server, _))) => server.restart(),
+            (Fault::Outage, None) => {
+                if let Some(lock) = self.sqlite_lock.take() {
+                    lock.unlock().unwrap();
+                }
+            }
+        }
+    }
+
+    fn start_server(&mut self, slot: usize, journal: &Journal) {
+        let server = format!("pod-{}", self.started);
+        let builder = hub::builder().name(&server).listen(self.addrs[slot]).default_peer_timeout();
+        let builder = self.clocks[slot].apply(builder).args(["--keep", "*.durable.>=1d"]);
+        let builder = match &self.postgres {
+            Some((_, url)) => builder.args(["--store", url]),
+            // The first server's directory has the file. The others find it through the run directory.
+            None if self.started == 0 => {
+                builder.run_dir(&self.dir.path().join("run")).data_dir(&self.dir.path().join("data"))
+            }
+            None => builder.run_dir(&self.dir.path().join("run")),
+        };
+        journal.note(Fact::Starting { slot, server });
+        self.hubs[slot] = Some(builder.start());
+        self.started += 1;
+    }
+
+    /// Waits until the servers are linked.
+    pub fn wait_joined(&self) {
+        wait_one_hub(&self.hubs.iter().flatten().collect::<Vec<_>>(), wait::PATIENCE);
+    }
+}
+
+fn save_log(hub: &Hub, journal: &Journal) {
+    journal.comment(format_args!("the log of {}:\n{}", hub.origin(), hub.log()));
+}

@@ -1,0 +1,106 @@
+//! Shows that the ledger finds each kind of violation in records written by hand, and nothing in good ones.
+
+use super::ledger::{self, Fact, Kind, Ledger, KINDS, RETAINED_ROUNDS};
+use crate::promises::Promise;
+use crate::record::Time;
+use std::collections::BTreeSet;
+
+/// Records that break exactly one promise. The servers are `s0`, `s1` and `s2`; the first number is an item's id.
+const BROKEN: &[(Promise, &str)] = &[
+    (ledger::CURSOR, "Message 1, received 1 0, received 1 2"),
+    (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
+    (ledger::ORDER, "received 2 0, received 1 0"),
+    (ledger::JOB_DONE, "Job 1, delivered 1 1"),
+    (ledger::ACK_IS_FINAL, "Job 1, delivered 1 1, processed 1, acked 1 1, settle, delivered 1 2"),
+    (ledger::ACK_IS_FINAL, "delivered 1 1, delivered 1 2, acked 1 1"),
+    (ledger::ACK_IS_FINAL, "delivered 1 1, acked 1 1, delivered 1 1, acked 1 1"),
+    (ledger::SCHEDULE_ONCE, "Schedule 1"),
+    (ledger::SCHEDULE_ONCE, "Schedule 1, fired 1 7, settle, fired 1 9"),
+    (ledger::CANCELLED, "Cancellation 1, fired 1 7"),
+    (ledger::CANCELLED, "fired 1 7, Cancellation 1"),
+    (ledger::SESSION, "Mqtt 1"),
+    (ledger::SESSION, "session-lost"),
+    (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, damaged 1 2"),
+    (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify"),
+    // By the server that revoked it, by a new one, for ever, and after all have refused it.
+    (ledger::REVOKED, "revoked 1 s0, accepted 1 0 s0, refused-by-all 1"),
+    (ledger::REVOKED, "revoked 1 s0, starting 1 s3, accepted 1 1 s3, refused-by-all 1"),
+    (ledger::REVOKED, "revoked 1 s0, refused 1 0 s0, refused 1 1 s1, accepted 1 2 s2"),
+    (ledger::REVOKED, "revoked 1 s0, refused-by-all 1, settle, accepted 1 2 s2"),
+];
+
+const GOOD: &[&str] = &[
+    "received 1 0, Message 1, received 1 1, received 1 2, received 2 0, settle",
+    "Job 1, delivered 1 2, processed 1, acked 1 2, delivered 1 1",
+    "Schedule 1, fired 1 7, fired 1 7, Cancellation 2",
+    "mqtt-received 1, Mqtt 1, mqtt-received 1",
+    "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2",
+    "revoked 1 s0, accepted 1 2 s2, refused-by-all 1",
+];
+
+fn facts(step: &str) -> Vec<Fact> {
+    let words: Vec<&str> = step.split(' ').collect();
+    let number = |at: usize| words[at].parse::<usize>().unwrap();
+    let id = || number(1) as u64;
+    let login =
+        |slot, server: String| Fact::Login { id: id(), slot, server, is_accepted: words[0] == "accepted" };
+    vec![match words[0] {
+        "starting" => Fact::Starting { slot: number(1), server: words[2].into() },
+        "received" => Fact::Received { id: id(), subscriber: number(2), stream: "a".into() },
+        "delivered" => Fact::JobDelivered { id: id(), attempt: number(2) as u32 },
+        "processed" => Fact::JobProcessed(id()),
+        "acked" => Fact::JobAcked { id: id(), attempt: number(2) as u32 },
+        "fired" => Fact::Fired { id: id(), seq: number(2) as u64 },
+        "mqtt-received" => Fact::MqttReceived(id()),
+        "session-lost" => Fact::SessionLost,
+        "uploaded" => Fact::Uploaded { id: id(), path: "/file/a".into() },
+        "downloaded" => Fact::Downloaded { id: id(), slot: number(2) },
+        "damaged" => Fact::Damaged { id: id(), slot: number(2) },
+        "revoked" => Fact::Revoked { id: id(), secret: "tk".into(), server: words[2].into() },
+        "accepted" | "refused" => login(number(2), words[3].into()),
+        "refused-by-all" => return (0..3).map(|slot| login(slot, format!("s{slot}"))).collect(),
+        name => Fact::Acknowledged(*KINDS.iter().find(|kind| format!("{kind:?}") == name).unwrap(), id()),
+    }]
+}
+
+fn broken_by(record: &str) -> BTreeSet<Promise> {
+    let mut ledger = Ledger::default();
+    for step in format!("starting 0 s0, starting 1 s1, starting 2 s2, {record}, settle").split(", ") {
+        match step {
+            "settle" => ledger.settle(Time::ZERO),
+            "reverify" => ledger.reverify(),
+            _ => facts(step).iter().for_each(|fact| ledger.note(Time::ZERO, fact)),
+        }
+    }
+    ledger.found.0.iter().map(|violation| violation.promise).collect()
+}
+
+#[test]
+fn every_broken_promise_is_found() {
+    for (promise, record) in BROKEN {
+        assert_eq!(broken_by(record), BTreeSet::from([*promise]), "{record}");
+    }
+    for promise in ledger::ALL {
+        assert!(BROKEN.iter().any(|(broken, _)| broken == promise), "no record breaks {promise:?}");
+    }
+}
+
+#[test]
+fn a_good_record_breaks_nothing() {
+    for record in GOOD {
+        assert_eq!(broken_by(record), BTreeSet::new(), "{record}");
+    }
+}
+
+#[test]
+fn memory_does_not_grow_with_the_rounds() {
+    let mut ledger = Ledger::default();
+    for id in 1..100 {
+        ledger.note(Time::ZERO, &Fact::Acknowledged(Kind::Schedule, id));
+        // The history is read again in every round.
+        (1..=id).for_each(|id| ledger.note(Time::ZERO, &Fact::Fired { id, seq: id }));
+        assert!(ledger.len() <= RETAINED_ROUNDS);
+        ledger.settle(Time::ZERO);
+    }
+    assert!(ledger.found.0.is_empty());
+}

@@ -1,0 +1,95 @@
+//! Minimal MQTT and HTTP clients. Unlike those of the harness, they return an error if their server fails.
+
+use hubbub_tests::brokers::{packet, text};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+/// How long a server may be silent before a client gives it up.
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+
+fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    Ok(stream)
+}
+
+/// Sends a request, and returns the status and the complete body.
+pub fn http(addr: SocketAddr, request: &str, token: &str, body: &[u8]) -> io::Result<(u32, Vec<u8>)> {
+    let mut stream = io::BufReader::new(connect(addr)?);
+    let headers =
+        format!("Host: localhost\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
+    stream
+        .get_mut()
+        .write_all(&[format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes(), body].concat())?;
+
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        if io::BufRead::read_line(&mut stream, &mut head)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+    }
+    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
+    let mut body = vec![0; length.unwrap().parse().unwrap()];
+    stream.read_exact(&mut body)?;
+    Ok((head[9..12].parse().unwrap(), body))
+}
+
+/// A connection of MQTT 3.1.1.
+pub struct Mqtt {
+    stream: TcpStream,
+    /// Whether the hub had the session.
+    pub is_resumed: bool,
+}
+
+impl Mqtt {
+    /// Connects. An empty client id asks for a clean session, and any other for a persistent one.
+    pub fn connect(addr: SocketAddr, client_id: &str, token: &str) -> io::Result<Mqtt> {
+        let mut mqtt = Mqtt { stream: connect(addr)?, is_resumed: false };
+        let flags = 0xc0 | u8::from(client_id.is_empty()) << 1;
+        let connect =
+            packet(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &text(client_id), &text(""), &text(token)]);
+        match mqtt.request(&connect)? {
+            (0x20, body) if body[1] == 0 => Ok(Mqtt { is_resumed: body[0] == 1, ..mqtt }),
+            other => Err(io::Error::other(format!("refused: {other:?}"))),
+        }
+    }
+
+    /// Subscribes with QoS 1.
+    pub fn subscribe(&mut self, filter: &str) -> io::Result<()> {
+        assert_eq!(self.request(&packet(0x82, &[&[0, 1], &text(filter), &[1]]))?, (0x90, vec![0, 1, 1]));
+        Ok(())
+    }
+
+    /// Publishes with QoS 1, and waits for `PUBACK`. The hub closes the connection instead of refusing.
+    pub fn publish(&mut self, topic: &str, payload: &str) -> io::Result<()> {
+        let reply = self.request(&packet(0x32, &[&text(topic), &[0, 1], payload.as_bytes()]))?;
+        assert_eq!(reply, (0x40, vec![0, 1]));
+        Ok(())
+    }
+
+    /// Passes the payload of the next message to `handle`, and then acknowledges it.
+    pub fn receive(&mut self, handle: impl FnOnce(&str)) -> io::Result<()> {
+        let (kind, body) = self.read()?;
+        assert_eq!(kind & 0xf6, 0x32, "a PUBLISH with QoS 1");
+        let (packet_id, payload) = body[2 + usize::from(body[1])..].split_at(2);
+        handle(std::str::from_utf8(payload).unwrap());
+        self.stream.write_all(&packet(0x40, &[packet_id]))
+    }
+
+    fn request(&mut self, packet: &[u8]) -> io::Result<(u8, Vec<u8>)> {
+        self.stream.write_all(packet)?;
+        self.read()
+    }
+
+    fn read(&mut self) -> io::Result<(u8, Vec<u8>)> {
+        let mut head = [0; 2];
+        self.stream.read_exact(&mut head)?;
+        assert!(head[1] < 0x80, "the workload's packets are short");
+        let mut body = vec![0; head[1].into()];
+        self.stream.read_exact(&mut body)?;
+        Ok((head[0], body))
+    }
+}

@@ -1,0 +1,362 @@
+//! The clients of one round, each on a thread of its own. They report to the journal what the hub acknowledges and delivers.
+//!
+//! An operation that fails is in doubt: it may have taken effect or not, so it is not reported.
+
+use super::ledger::{Fact, Kind, Outstanding, SERVERS};
+use super::wire::{self, Mqtt};
+use super::Journal;
+use fastrand::Rng;
+use futures::executor::{block_on, block_on_stream};
+use futures::{FutureExt, StreamExt};
+use hubbub_client::reply::{ScheduleReply, TokenReply};
+use hubbub_client::{Backoff, Client, Code, Cursor, Delivery, Error, Options, Subscription, Terms};
+use hubbub_tests::wait;
+use serde_json::{json, Value};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, Scope};
+use std::time::Duration;
+
+const MQTT_CLIENT_ID: &str = "device";
+const MQTT_TOPIC: &str = "home/door";
+const ALARMS: &str = "alarms.durable.a";
+/// Matches three durable channels and another one.
+const FEED: &str = "feed.>";
+/// The subscriber that keeps its own cursor. The others leave reconnecting and resuming to the library.
+const ROAMING_SUBSCRIBER: usize = 2;
+/// How long a worker may take.
+const JOB_WAIT: Duration = Duration::from_secs(3);
+
+/// The state that all clients share.
+pub struct Workload<'a> {
+    journal: &'a Journal,
+    addrs: [SocketAddr; SERVERS],
+    /// An admin's token.
+    token: String,
+    last_id: AtomicU64,
+    is_producing: AtomicBool,
+    is_consuming: AtomicBool,
+}
+
+/// Stops the threads of a round when it is dropped, also by a panic.
+struct Running<'a> {
+    workload: &'a Workload<'a>,
+    consumers: Vec<Client>,
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.workload.is_producing.store(false, Ordering::Relaxed);
+        self.workload.is_consuming.store(false, Ordering::Relaxed);
+        self.consumers.drain(..).for_each(|client| drop(block_on(client.close())));
+    }
+}
+
+impl<'a> Workload<'a> {
+    /// Creates the persistent MQTT session, which lasts for all rounds.
+    pub fn new(journal: &'a Journal, addrs: [SocketAddr; SERVERS], token: String) -> Self {
+        wait::until("the MQTT session", || {
+            Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token).and_then(|mut it| it.subscribe(MQTT_TOPIC)).ok()
+        });
+        let (is_producing, is_consuming) = Default::default();
+        Workload { journal, addrs, token, last_id: AtomicU64::new(0), is_producing, is_consuming }
+    }
+
+    /// Runs all clients during `faults`, and then only the consumers during `settle`.
+    pub fn run(&'a self, rng: &mut Rng, faults: impl FnOnce(), settle: impl FnOnce()) {
+        self.is_producing.store(true, Ordering::Relaxed);
+        self.is_consuming.store(true, Ordering::Relaxed);
+        thread::scope(|scope| {
+            let mut running = Running { workload: self, consumers: Vec::new() };
+            for slot in 0..SERVERS {
+                let (worker, terms) =
+                    (self.client(slot), Terms { in_flight: 8, wait: JOB_WAIT, attempts: 1_000 });
+                running.consumers.push(worker.clone());
+                let jobs = wait::until("a membership", || {
+                    block_on(worker.subscribe_jobs("workers", ["jobs.>"], terms.clone())).ok()
+                });
+                scope.spawn(move || self.worker(&worker, jobs));
+
+                let subscriber = self.client(slot);
+                let feed = wait::until("a subscription", || block_on(subscriber.subscribe([FEED])).ok());
+                if slot == ROAMING_SUBSCRIBER {
+                    let (start, rng) = (feed.start().unwrap(), rng.fork());
+                    scope.spawn(move || self.roam(start, rng));
+                } else {
+                    running.consumers.push(subscriber);
+                    scope.spawn(move || {
+                        block_on_stream(feed).for_each(|delivery| self.received(slot, &delivery))
+                    });
+                }
+            }
+            let device_rng = rng.fork();
+            scope.spawn(|| self.mqtt_device(device_rng));
+
+            let producers = self.spawn_producers(scope, rng);
+            faults();
+            self.is_producing.store(false, Ordering::Relaxed);
+            producers.into_iter().for_each(|producer| producer.join().unwrap());
+            settle();
+        });
+    }
+
+    fn spawn_producers<'s>(
+        &'a self,
+        scope: &'s Scope<'s, '_>,
+        rng: &mut Rng,
+    ) -> Vec<thread::ScopedJoinHandle<'s, ()>>
+    where
+        'a: 's,
+    {
+        let mut threads = Vec::new();
+        let mut repeat = |max_pause_ms: u64, mut step: Box<dyn FnMut(&mut Rng) + Send + 's>| {
+            let mut rng = rng.fork();
+            threads.push(scope.spawn(move || {
+                while self.is_producing.load(Ordering::Relaxed) {
+                    step(&mut rng);
+                    thread::sleep(Duration::from_millis(rng.u64(..max_pause_ms)));
+                }
+            }));
+        };
+        for slot in 0..SERVERS {
+            let [durable, live, jobs] = [(); 3].map(|()| self.client(slot));
+            let channels = ["feed.durable.a", "feed.durable.b", "feed.durable.c"];
+            repeat(400, Box::new(move |rng| self.publish(&durable, slot, Kind::Message, &channels, rng)));
+            let channels = ["jobs.durable.a", "jobs.live"];
+            repeat(1_200, Box::new(move |rng| self.publish(&jobs, slot, Kind::Job, &channels, rng)));
+            // These go on during an outage, and must not move a cursor past the durable ones.
+            repeat(300, Box::new(move |_| drop(block_on(live.publish("feed.live", ())))));
+        }
+        repeat(500, Box::new(|rng| drop(self.schedule(rng))));
+        repeat(300, Box::new(|rng| drop(self.mqtt_publish(rng))));
+        repeat(1_000, Box::new(|rng| self.upload(rng)));
+        repeat(1_000, Box::new(|rng| drop(self.revoke(rng))));
+        repeat(300, Box::new(|rng| self.try_revoked(rng)));
+        threads
+    }
+
+    /// Connects a client that moves to another server if that of `slot` fails, and retries for longer than any fault.
+    fn client(&self, slot: usize) -> Client {
+        let addrs: Vec<_> = (0..SERVERS).map(|n| self.addrs[(slot + n) % SERVERS].to_string()).collect();
+        let options = Options::from_servers(&addrs.join(",")).token(&self.token).follow(false);
+        let options = options.dead_after(wire::TIMEOUT).command_timeout(wait::PATIENCE);
+        let options = options.backoff(Backoff { max: Duration::from_secs(1), ..Backoff::default() });
+        block_on(options.connect_timeout(wait::PATIENCE).connect()).unwrap()
+    }
+
+    /// Connects a client that stays with one server.
+    fn login(&self, slot: usize, token: &str) -> Result<Client, Error> {
+        let options = Options::new(self.addrs[slot].to_string()).token(token).reconnect(false).follow(false);
+        block_on(options.connect_timeout(wire::TIMEOUT).command_timeout(wire::TIMEOUT).connect())
+    }
+
+    fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Pipelines a few messages. The pauses let a fault strike between two of them.
+    fn publish(&self, client: &Client, publisher: usize, kind: Kind, channels: &[&str], rng: &mut Rng) {
+        let mut sent = Vec::new();
+        for _ in 0..rng.u32(1..8) {
+            let (id, channel) = (self.next_id(), channels[rng.usize(..channels.len())]);
+            self.journal
+                .comment(format_args!("publishing {id} to {channel} through {}", client.server().server));
+            if block_on(client.publish_with(channel, (id, publisher)).forget()).is_ok() {
+                sent.push(id);
+            }
+            thread::sleep(Duration::from_millis(rng.u64(..20)));
+        }
+        match block_on(client.flush()) {
+            Ok(()) => sent.into_iter().for_each(|id| self.journal.note(Fact::Acknowledged(kind, id))),
+            Err(error) => self.journal.comment(format_args!("in doubt: {sent:?}: {error}")),
+        }
+    }
+
+    fn received(&self, subscriber: usize, delivery: &Delivery) {
+        match delivery {
+            Delivery::Message(message) if message.channel == "feed.live" => {}
+            Delivery::Message(message) => {
+                let (id, publisher): (u64, usize) = serde_json::from_str(message.data.get()).unwrap();
+                let stream = format!("{publisher} {}", message.channel);
+                self.journal.note(Fact::Received { id, subscriber, stream });
+            }
+            other => self.journal.comment(format_args!("subscriber {subscriber}: {other:?}")),
+        }
+    }
+
+    /// Resumes on another server every second or two, as a program with a resume file would.
+    fn roam(&self, mut cursor: Cursor, mut rng: Rng) {
+        while self.is_consuming.load(Ordering::Relaxed) {
+            thread::sleep(Duration::from_millis(rng.u64(..300)));
+            let slot = rng.usize(..SERVERS);
+            let Ok(client) = self.login(slot, &self.token) else { continue };
+            let Ok(mut feed) = block_on(client.subscribe_since([FEED], cursor)) else { continue };
+            self.journal
+                .comment(format_args!("subscriber {ROAMING_SUBSCRIBER} resumes at {cursor} on slot {slot}"));
+
+            // It may leave in the middle of the replay.
+            thread::sleep(Duration::from_millis(rng.u64(..1_500)));
+            while let Some(Some(delivery)) = feed.next().now_or_never() {
+                self.received(ROAMING_SUBSCRIBER, &delivery);
+                if let Delivery::Message(message) = delivery {
+                    cursor = Cursor::advance(Some(cursor), message.id.unwrap());
+                }
+                if rng.u32(..200) == 0 {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn worker(&self, client: &Client, jobs: Subscription) {
+        for delivery in block_on_stream(jobs) {
+            let Delivery::Message(job) = delivery else { continue };
+            let ((id, _), attempt) =
+                (serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(), job.attempt);
+            self.journal.note(Fact::JobDelivered { id, attempt });
+            // Some jobs are abandoned at first, so their lease has to expire.
+            if attempt == 1 && id % 50 == 0 {
+                continue;
+            }
+            self.journal.note(Fact::JobProcessed(id));
+            if block_on(client.ack(&job)).is_ok() {
+                self.journal.note(Fact::JobAcked { id, attempt });
+            }
+        }
+    }
+
+    /// Schedules a message. Some are cancelled through another server, at about the time when they are due.
+    fn schedule(&self, rng: &mut Rng) -> Result<(), Error> {
+        let (id, delay_ms) = (self.next_id(), rng.u64(100..2_000));
+        let schedule = json!({"channel": ALARMS, "at": format!("{delay_ms}ms"), "data": id});
+        let scheduled: ScheduleReply =
+            block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("schedule", schedule))?;
+        if rng.u32(..3) > 0 {
+            self.journal.note(Fact::Acknowledged(Kind::Schedule, id));
+            return Ok(());
+        }
+
+        thread::sleep(Duration::from_millis(rng.u64(..600)));
+        let client = self.login(rng.usize(..SERVERS), &self.token)?;
+        let kind = match block_on(client.command::<Value>("cancel", json!({"schedule_id": scheduled.id}))) {
+            Ok(_) => Kind::Cancellation,
+            // It was too late.
+            Err(Error::Refused(refusal)) if refusal.code == Code::BadArgument => Kind::Schedule,
+            Err(error) => return Err(error),
+        };
+        self.journal.note(Fact::Acknowledged(kind, id));
+        Ok(())
+    }
+
+    /// Connects to one server after the other, receives a few messages, and is away for a while.
+    fn mqtt_device(&self, mut rng: Rng) {
+        while self.is_consuming.load(Ordering::Relaxed) {
+            let slot = rng.usize(..SERVERS);
+            if let Ok(mut device) = Mqtt::connect(self.addrs[slot], MQTT_CLIENT_ID, &self.token) {
+                self.journal.comment(format_args!("the MQTT device is connected to slot {slot}"));
+                if !device.is_resumed {
+                    self.journal.note(Fact::SessionLost);
+                }
+                let note = |payload: &str| self.journal.note(Fact::MqttReceived(payload.parse().unwrap()));
+                let _ = (0..rng.u32(1..60)).try_for_each(|_| device.receive(note));
+                self.journal.comment(format_args!("the MQTT device is away"));
+            }
+            thread::sleep(Duration::from_millis(rng.u64(..700)));
+        }
+    }
+
+    fn mqtt_publish(&self, rng: &mut Rng) -> std::io::Result<()> {
+        let slot = rng.usize(..SERVERS);
+        let mut sensor = Mqtt::connect(self.addrs[slot], "", &self.token)?;
+        for _ in 0..rng.u32(1..4) {
+            let id = self.next_id();
+            self.journal.comment(format_args!("publishing MQTT message {id} to slot {slot}"));
+            sensor.publish(MQTT_TOPIC, &id.to_string())?;
+            self.journal.note(Fact::Acknowledged(Kind::Mqtt, id));
+        }
+        Ok(())
+    }
+
+    fn upload(&self, rng: &mut Rng) {
+        let (id, addr) = (self.next_id(), self.addrs[rng.usize(..SERVERS)]);
+        if let Ok((200, body)) = wire::http(addr, "PUT /photos?filename=a.bin", &self.token, &content(id)) {
+            let reply: Value = serde_json::from_slice(&body).unwrap();
+            let url = reply["attachment"]["url"].as_str().unwrap();
+            self.journal.note(Fact::Uploaded { id, path: url[url.find("/file/").unwrap()..].to_owned() });
+        }
+    }
+
+    /// Creates a token, uses it, and revokes it, each through any server.
+    fn revoke(&self, rng: &mut Rng) -> Result<(), Error> {
+        // The expiry keeps tokens whose deletion has failed within the account's quota. The ledger drops them sooner.
+        let create = json!({"action": "create", "of": "bob", "expires": "15m"});
+        let token: TokenReply =
+            block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("token", create))?;
+        drop(self.login(rng.usize(..SERVERS), &token.token));
+
+        let admin = self.login(rng.usize(..SERVERS), &self.token)?;
+        block_on(admin.command::<Value>("token", json!({"action": "delete", "of": token.id})))?;
+        self.journal.note(Fact::Revoked {
+            id: self.next_id(),
+            secret: token.token,
+            server: admin.server().server,
+        });
+        Ok(())
+    }
+
+    fn try_revoked(&self, rng: &mut Rng) {
+        let revoked = self.journal.ledger().last_revoked(5);
+        if let Some((id, secret)) = rng.choice(revoked) {
+            self.try_login(id, &secret, rng.usize(..SERVERS));
+        }
+    }
+
+    fn try_login(&self, id: u64, secret: &str, slot: usize) {
+        let (server, is_accepted) = match self.login(slot, secret) {
+            Ok(client) => (client.server().server, true),
+            Err(Error::Refused(refusal)) if refusal.code == Code::NotAllowed => (String::new(), false),
+            Err(_) => return,
+        };
+        self.journal.note(Fact::Login { id, slot, server, is_accepted });
+    }
+
+    /// Checks the outstanding attachments and revocations, and reads the published schedules. Returns whether no schedule or job
+    /// was left in the database before that, so that none can still be delivered.
+    pub fn audit(&self) -> Result<bool, Error> {
+        let admin = self.login(0, &self.token)?;
+        let ask = |op, args| block_on(admin.command::<Value>(op, args));
+        let (schedules, groups) = (ask("schedules", json!({}))?, ask("groups", json!({}))?);
+        let history = ask("history", json!({"channel": ALARMS, "limit": 1_000}))?;
+        for message in history["messages"].as_array().unwrap() {
+            let (id, seq) = (message["data"].as_u64().unwrap(), message["seq"].as_u64().unwrap());
+            self.journal.note(Fact::Fired { id, seq });
+        }
+
+        let outstanding = self.journal.ledger().outstanding();
+        for Outstanding { kind, id, handle, observer: slot } in outstanding {
+            match kind {
+                Kind::Revocation => self.try_login(id, &handle, slot),
+                Kind::Attachment => {
+                    match wire::http(self.addrs[slot], &format!("GET {handle}"), &self.token, b"") {
+                        Ok((200, body)) if body == content(id) => {
+                            self.journal.note(Fact::Downloaded { id, slot })
+                        }
+                        Ok((200 | 404, _)) => self.journal.note(Fact::Damaged { id, slot }),
+                        _ => {}
+                    }
+                }
+                _ => {}
+            }
+        }
+        let group = &groups["groups"][0];
+        Ok(schedules["schedules"] == json!([]) && group["waiting"] == 0 && group["in_flight"] == 0)
+    }
+}
+
+/// Returns the content of an attachment. One in ten has several chunks.
+fn content(id: u64) -> Vec<u8> {
+    let mut rng = Rng::with_seed(id);
+    let mut content = vec![0; if rng.u32(..10) == 0 { 300_000 } else { rng.usize(1..4_000) }];
+    rng.fill(&mut content);
+    content
+}
