@@ -12,6 +12,7 @@ use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::{memory, Batch, Hub, Item, Past, PendingCommand, Publisher};
 use hubbub_shared::encoding::{Out, PublishedRef};
+use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::groups;
@@ -42,6 +43,8 @@ pub(super) struct Enqueue {
     channel: Arc<str>,
     messages: Past,
     taken: Taken,
+    /// The id of the first job. The others follow it.
+    first_id: MessageId,
     /// They are committed with the jobs. A repeated publish thus enqueues exactly if its first attempt has not.
     keys: Vec<Keys<'static>>,
     publisher: Option<PendingCommand>,
@@ -72,6 +75,7 @@ impl Enqueue {
             channel: channel.clone(),
             bytes: messages.memory() + JOB_OVERHEAD * items.len() * groups,
             messages,
+            first_id: taken.published.first_id,
             taken,
             keys: publisher.once.iter().map(Keys::to_owned).collect(),
             publisher: publisher.pending(),
@@ -81,6 +85,12 @@ impl Enqueue {
             receipt: None,
             groups: Vec::new(),
         }
+    }
+
+    /// Gives the jobs of a repeated run new ids. Those in `taken` are only estimates, and a job is dropped if its group has one
+    /// with the same id.
+    pub fn repeated(self, hub: &Hub) -> Enqueue {
+        Enqueue { first_id: hub.channels.history.next_id(self.at_ms, self.messages.len()), ..self }
     }
 
     /// Queues it for the database writer. The publisher gets its replies after the commit.
@@ -187,7 +197,8 @@ impl Job for Enqueue {
         let new = self.messages.iter().enumerate().filter(|(n, _)| !is_repeated[*n]);
         let jobs = new.map(|(n, (_, record))| {
             let record = as_stored(first.first_seq + n as u64, origin, &record);
-            GroupJob::new(&self.channel, &record, first.first_id.server)
+            let MessageId { place, server } = self.first_id.after(n);
+            GroupJob::new(&self.channel, &store::Record { place, ..record }, server)
         });
         GroupJob::enqueue(transaction, &self.groups, &jobs.collect::<Vec<_>>())
     }

@@ -174,6 +174,7 @@ impl Server {
                             groups,
                             batch,
                         )
+                        .repeated(&self.hub)
                         .submit(self)
                     });
                 return (part, submitted.map(|()| None));

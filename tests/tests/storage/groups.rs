@@ -166,6 +166,28 @@ fn a_failed_enqueue_delivers_live_and_can_be_repeated() {
 }
 
 #[test]
+fn a_repeated_publish_does_not_take_the_id_of_another_job() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    let _worker = member(&hub, "subscribe jobs.* group=workers ack=on");
+    let mut publisher = hub.client(Encoding::Json);
+    // The keys of `jobs.a` count up, but its ids do not.
+    let publishes = [("jobs.a", "a1"), ("jobs.b", "b1"), ("jobs.a", "a2")]
+        .map(|(channel, key)| json!({"op": "publish", "channel": channel, "data": key, "once": key}));
+
+    disk.sql("CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected failure'); END");
+    let mut socket = hub.socket();
+    socket.send(publishes.each_ref().map(|publish| format!("{publish}\n")).concat());
+    (0..3).for_each(|_| assert!(socket.must_line().contains("storage")));
+
+    disk.sql("DROP TRIGGER outage");
+    for publish in publishes {
+        publisher.ask_object(publish).ok();
+    }
+    assert_eq!(jobs(&mut publisher), 3);
+}
+
+#[test]
 fn text_replies_stay_in_order_while_jobs_are_committed() {
     let hub = Hub::start();
     let _worker = member(&hub, JOIN);
