@@ -90,7 +90,7 @@ fn ownership_and_quota_belong_to_the_account_and_survive_a_restart(disk: &Disk) 
 }
 
 fn a_server_that_has_not_seen_a_channel_protects_its_stored_messages(disk: &Disk) {
-    let hub = disk.hub().start();
+    let hub = disk.hub().args(["--history-age=100y"]).start();
     let mut operator = with_admin(&hub);
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
 
