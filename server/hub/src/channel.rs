@@ -57,6 +57,8 @@ pub struct Channel {
     pub past_turn: AtomicU64,
     /// Whether the history has it in the queue of those to be saved.
     pub is_queued: AtomicBool,
+    /// Whether it was evicted for the limit on channels, which also deletes its stored history.
+    pub is_discarded: AtomicBool,
     /// Whether its messages are committed to disk before they are delivered.
     is_durable: AtomicBool,
     /// Whether it was removed. Somebody may still have it.
@@ -133,6 +135,7 @@ impl Channel {
             idle_turn: AtomicU64::new(0),
             past_turn: AtomicU64::new(0),
             is_queued: AtomicBool::new(false),
+            is_discarded: AtomicBool::new(false),
             is_durable: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             groups: AtomicUsize::new(0),

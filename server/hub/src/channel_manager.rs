@@ -151,11 +151,11 @@ impl ChannelManager {
             return Ok(channel);
         }
         let (name, opener) = (channel_str(name)?, opener());
-        if memory::is_short() && !self.make_room() && memory::is_full() {
+        if memory::is_short() && !self.make_room(false) && memory::is_full() {
             return Err(memory::refusal());
         }
         while self.by_name.len() >= self.max_channels {
-            if !self.make_room() {
+            if !self.make_room(true) {
                 return Err(Refusal::new(
                     Code::TooMany,
                     format!("this server has reached its limit of {} channels", self.max_channels),
@@ -604,8 +604,8 @@ impl ChannelManager {
         idle.set(channel, channel.is_idle());
     }
 
-    /// Evicts an idle channel. Returns whether there was one.
-    fn make_room(&self) -> bool {
+    /// Evicts an idle channel, and with `discards` also its stored history. Returns whether there was one.
+    fn make_room(&self, discards: bool) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();
             let Some(channel) = idle.pop() else { return false };
@@ -613,6 +613,7 @@ impl ChannelManager {
                 Some(freed) => {
                     drop(idle);
                     self.history.note_past(&channel, -(freed as isize));
+                    channel.is_discarded.store(discards, Ordering::Relaxed);
                     self.history.note_changed(&channel);
                     self.remove(&channel);
                     return true;

@@ -8,6 +8,7 @@ use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
 use hubbub_store::repository::history;
 use hubbub_store::{Adds, Database, Durability, Error, Expiry, Kind, Record, Transaction};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -299,8 +300,9 @@ fn save(
         return Ok(());
     }
     if unsaved.is_gone && !channel.is_durable() {
-        // There was no room for it in memory. If it is back, it goes on with what it had.
-        return if hub.channels.find(name).is_none() { transaction.forget_channel(name) } else { Ok(()) };
+        // If it is back, it continues with what it had.
+        let is_discarded = channel.is_discarded.load(Ordering::Relaxed) && hub.channels.find(name).is_none();
+        return if is_discarded { transaction.forget_channel(name) } else { Ok(()) };
     }
 
     let new = unsaved.new.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();

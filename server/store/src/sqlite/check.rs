@@ -86,8 +86,7 @@ fn read(connection: &Connection, report: &mut Report) -> rusqlite::Result<()> {
         Ok(())
     })?;
     if connection.table_exists(None, "staged_message")? {
-        let select =
-            format!("SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message");
+        let select = format!("SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message");
         let (messages, bytes, newest_ms): (i64, i64, _) =
             connection.query_row(&select, [], |row| row.try_into())?;
         report.messages += messages as u64;
