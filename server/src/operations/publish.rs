@@ -341,7 +341,9 @@ impl Server {
             let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
             if channel.is_durable() {
                 let run = Durable::new(&channel, &publisher, &caller.name, items, acks(), batch.stamp);
-                return run.behind(caller.fence.clone()).submit(self).map(|()| Accepted::Committing);
+                // Only publishes with keys are retried, and only a retry opens the fence again.
+                let fence = caller.fence.clone().filter(|_| !once.is_empty());
+                return run.behind(fence).submit(self).map(|()| Accepted::Committing);
             }
             deliver(&self.hub, &channel, &publisher, items, batch)?
         } else {
