@@ -295,6 +295,10 @@ impl Writer {
             if is_closing && is_idle {
                 return self.saver.save_all();
             }
+            if *self.shared.promise.lock() == Some(Promise::NoReplica) {
+                // Publishers cannot retry meanwhile, so their idempotency keys must not expire.
+                self.saver.next_clean = self.saver.next_clean.max(Instant::now() + AGAIN);
+            }
             if next.at <= Instant::now() {
                 next = self.saver.save();
             }
