@@ -76,3 +76,8 @@ WHERE CASE
         0
     )
 END;
+
+-- The disk budget of one file must not delete the history of the others.
+UPDATE main.access SET entry = CAST(max(CAST(entry AS INTEGER), (
+    SELECT 2 * ifnull(sum(bytes + 100 * messages), 0) FROM main.channel WHERE NOT kept
+)) AS TEXT) WHERE key = 'policy/history-disk-bytes';
