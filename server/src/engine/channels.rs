@@ -68,7 +68,9 @@ impl ChannelSync {
         let dry_run = plan.clone();
         engine.store.query(tenant, move |sql| dry_run(sql)).await??;
 
-        let transaction = engine.store.transact_channel(name, move |sql| {
+        let transaction = engine.store.transact_channel(name.clone(), move |sql| {
+            // Staged messages count as use.
+            sql.flush_channel(&name)?;
             let planned = plan(sql)?;
             match &planned {
                 Ok((before, ChannelChange::Put(new))) if *new != before.metadata => {
