@@ -11,6 +11,7 @@ use hubbub_shared::refusal::Refusal;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
 use hubbub_store::{Error, Sql};
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,8 @@ pub struct ChannelSync {
     quotas: Arc<Quotas>,
     /// The version that the cache has, once it is loaded. Locked on the reader thread while the cache is updated.
     version: Mutex<Option<i64>>,
+    /// Whether a read has failed since the last complete one. A failover may then have reused versions.
+    has_failed: AtomicBool,
     /// Makes the linked servers update their caches.
     barrier: OnceLock<Arc<Barrier>>,
 }
@@ -39,7 +42,14 @@ pub struct ChannelSync {
 impl ChannelSync {
     /// Creates it for the channels of `hub`. The first [`ChannelSync::refresh`] loads the cache.
     pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
-        ChannelSync { hub, cluster, quotas, version: Mutex::default(), barrier: OnceLock::new() }
+        ChannelSync {
+            hub,
+            cluster,
+            quotas,
+            version: Mutex::default(),
+            has_failed: AtomicBool::new(false),
+            barrier: OnceLock::new(),
+        }
     }
 
     /// Commits the change that `plan` returns for the stored state of a channel, and returns that earlier state.
@@ -108,7 +118,9 @@ impl ChannelSync {
     /// `storage`.
     pub async fn refresh(self: &Arc<Self>, engine: &Engine) -> Result<(), Refusal> {
         let this = self.clone();
-        engine.store.query(Tenant::default().id, move |sql| this.update(sql)).await
+        let updated = engine.store.query(Tenant::default().id, move |sql| this.update(sql)).await;
+        self.has_failed.fetch_or(updated.is_err(), Ordering::Relaxed);
+        updated
     }
 
     /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
@@ -159,6 +171,9 @@ impl ChannelSync {
             }
         }
         *cached = Some(version);
+        if self.has_failed.swap(false, Ordering::Relaxed) {
+            channels::for_each(sql, |channel| self.apply(channel))?;
+        }
         Ok(())
     }
 
