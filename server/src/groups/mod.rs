@@ -168,7 +168,7 @@ impl Context {
     /// Does one page of each piece of maintenance. Returns whether there was any.
     async fn maintain_once(&self) -> Result<bool> {
         let (store, tenant) = (&self.engine.store, Tenant::default().id);
-        let now = MessageId::place_at(Now::read().unix_ms);
+        let now = MessageId::place_at(self.server.hub.channels.history.clock_ms(Now::read().unix_ms));
         let backfills = store.query(tenant, move |sql| groups::backfills(sql, now)).await?;
         let has_backfills = !backfills.is_empty();
         let server = self.server.hub.channels.history.id(0).server;

@@ -9,7 +9,7 @@ use crate::cluster::questions::Question;
 use crate::services::{Asked, Import, LookUp, Page};
 use futures::future::try_join_all;
 use hubbub_hub::check_size;
-use hubbub_hub::{is_servers_own, Since};
+use hubbub_hub::{is_servers_own, Since, Stamp};
 use hubbub_shared::command::Value;
 use hubbub_shared::event::Message;
 use hubbub_shared::limits::MAX_HEADERS;
@@ -25,7 +25,10 @@ const MAX_ORIGIN: usize = 64;
 /// The first messages of a channel after an id or a time, at most `limit`, from all servers. If there are more, the reply
 /// says after which id to go on.
 pub(super) fn page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
-    let after = match since(call.command, "after", call.batch.now.unix_ms)? {
+    let since = since(call.command, "after", call.batch.now.unix_ms)?;
+    // Ids may be ahead of the clock, so for a time they only give a lower bound.
+    let not_before = Stamp::of(if let Since::Time(at_ms) = since { at_ms } else { 0 });
+    let after = match since {
         Since::AfterId(id) => id,
         Since::Time(at_ms) => MessageId::before(at_ms),
         Since::Start | Since::AfterSeq(0) => MessageId::default(),
@@ -51,11 +54,11 @@ pub(super) fn page(call: Call<'_>, channel: String, limit: usize) -> Result<Outc
         Some(ask(asker, &question, to, move |from| {
             let missing = from.missing.clone();
             let mut page = lists::whole_page(here, from)?;
-            if page.messages.is_empty() && missing.is_empty() && !page.is_known {
+            if page.messages.is_empty() && missing.is_empty() && !page.is_known && page.until.is_none() {
                 return Err(no_such_channel(&channel));
             }
             // The database may have the message of that id itself, from another server.
-            page.messages.retain(|message| message.id > Some(after));
+            page.messages.retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
             page.cut(limit, client.map_or(usize::MAX, |client| client.outbox.room()));
             let Page { messages, until, .. } = page;
             Ok(Reply::History(HistoryReply { messages, until, truncated: false, missing }))

@@ -121,7 +121,7 @@ fn push_reply(what: &Out<'_>, out: &mut Vec<u8>) {
             push_published(reply.id, at.timestamp_millis(), about, out);
         }
         Out::Ok(Some(about), Reply::Published(reply)) => {
-            push_published(reply.id, reply.id.unix_ms(), about, out);
+            push_published(reply.id, message::wall_ms(reply.id), about, out);
         }
         // A scheduled message that was cancelled.
         Out::Ok(Some(about), Reply::Done(_)) => {
@@ -129,7 +129,7 @@ fn push_reply(what: &Out<'_>, out: &mut Vec<u8>) {
             push_published(MessageId::before(now_ms), now_ms, about, out);
         }
         Out::Published(Some(about), _, published) => {
-            push_published(published.id, published.id.unix_ms(), about, out);
+            push_published(published.id, message::wall_ms(published.id), about, out);
         }
         Out::Ok(None, reply) => push_json(reply, out),
         Out::Published(None, _, published) => {

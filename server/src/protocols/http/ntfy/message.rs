@@ -27,14 +27,19 @@ pub fn header<'a>(headers: Option<&'a str>, name: &str) -> Option<Cow<'a, str>> 
 
 /// Appends a message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    let id = message.id.unwrap_or_default();
-    push_id(id, id.unix_ms(), out);
+    let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
+    push_id(message.id.unwrap_or_default(), at.timestamp_millis(), out);
     push_about(message.channel, message.headers, message.payload, out);
+}
+
+/// Returns the time of an id, in milliseconds since the Unix epoch. The id clock may be ahead of the wall clock.
+pub fn wall_ms(id: MessageId) -> i64 {
+    id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
 
 /// Appends an event of a stream, such as `open`.
 pub fn push_event(id: MessageId, event: &str, topic: &str, out: &mut Vec<u8>) {
-    push_id(id, id.unix_ms(), out);
+    push_id(id, wall_ms(id), out);
     push_topic(event, topic, out);
     out.push(b'}');
 }
