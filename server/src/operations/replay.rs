@@ -156,6 +156,8 @@ impl Replay {
                         continue;
                     }
                     self.skip_database(hub)?;
+                    // The tail cannot get there either.
+                    self.head = None;
                 }
                 self.tries = 0;
                 self.missing.extend(missing);
