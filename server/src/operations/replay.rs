@@ -61,7 +61,7 @@ pub struct Replay {
     start: Start,
     /// The timestamp of [`Start::At`]. Ids may be ahead of the clock, so they only give a lower bound.
     not_before: Option<Stamp>,
-    /// The cursor of [`Start::After`], until the first page has shown whether the retention has passed it.
+    /// What the client has received, while the retention may pass it without a notice having been sent.
     unchecked: Option<Cursor>,
     /// Whether other servers may have accepted messages that the client lacks, with ids shortly before the start.
     has_skew: bool,
@@ -162,9 +162,7 @@ impl Replay {
                 self.tries = 0;
                 self.missing.extend(missing);
                 self.head = self.head.or(page.head);
-                if let Some(cursor) = self.unchecked.take() {
-                    report_evicted(&page, cursor, client, hub, asker.batch);
-                }
+                self.unchecked.take_if(|cursor| report_evicted(&page, *cursor, client, hub, asker.batch));
 
                 if let Some(count) = self.send_page(&page, client, hub, asker.batch) {
                     // The rest is kept as far as memory allows: the history may have dropped it by the next read.
@@ -295,6 +293,7 @@ impl Replay {
         server.subscribe(client, &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(), batch)?;
         server.cluster.peers.tell_changes(&server.hub, batch);
         self.buffer = Some(buffer);
+        self.unchecked = None;
         self.after = rewind(self.after).max(self.floor);
         Ok(())
     }
@@ -348,6 +347,7 @@ impl Replay {
             return false;
         }
 
+        self.unchecked = self.unchecked.map(|cursor| Cursor::advance(Some(cursor), id));
         let covers = |new: &&Subscription| new.pattern.matches(&message.channel);
         let by = self.subscriptions.iter().filter(covers).min_by_key(|new| new.pattern.is_wild());
         let (pattern, number) = by.map_or((None, 0), |new| (Some(&new.pattern), new.number));
@@ -415,15 +415,15 @@ impl Handler for ReplayBuffer {
     }
 }
 
-/// Sends the notice `gap` if the retention has deleted messages after a cursor.
-fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) {
+/// Sends the notice `gap` if the retention has deleted messages after a cursor. Returns whether it has.
+fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) -> bool {
     let channels: BTreeSet<&str> = page
         .evicted
         .iter()
         .filter(|(_, id)| cursor.precedes(*id))
         .map(|(channel, _)| channel.as_str())
         .collect();
-    let Some(first) = channels.first() else { return };
+    let Some(first) = channels.first() else { return false };
     let others = if channels.len() > 1 {
         format!(" and {} other channels", channels.len() - 1)
     } else {
@@ -431,6 +431,7 @@ fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, 
     };
     let notice = format!("messages of {first}{others} are missing: they are beyond the retention");
     hub.tell(client, &Out::Notice("gap", &notice), 0, batch);
+    true
 }
 
 /// Returns whether a pattern is the name of a durable channel.
