@@ -114,6 +114,8 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
     };
     if let (Some(name), Some(_)) = (group.clone(), terms) {
         let keys = patterns.iter().map(|pattern| (pattern.clone(), name.clone())).collect();
+        let overtaken = cursor.and_then(|cursor| Some(cursor.id.min(MessageId::durable(cursor.position?))));
+        let since = overtaken.map(Since::AfterId).or(since);
         return groups::open(call, keys, since, Box::new(move |asker| join(asker, patterns, group, terms)));
     }
     if let Some(since) = since {
