@@ -33,6 +33,8 @@ pub struct Tail {
 #[derive(Default)]
 pub struct TailState {
     position: u64,
+    /// The greatest place of the ids that earlier processes have assigned.
+    started_after: u64,
     /// The local publishers of runs that are not delivered yet, by ascending position.
     publishers: VecDeque<LocalPublisher>,
     /// For runs that messages with greater ids have overtaken: the position before the run, and the greatest such place.
@@ -55,10 +57,10 @@ pub struct LocalPublisher {
 }
 
 impl Tail {
-    /// Starts after the last `position` in the database. Call it before any client connects.
-    pub fn start(&self, origin: &str, position: u64) {
+    /// Starts after the last `position` in the database, with the id clock at `place`. Call it before any client connects.
+    pub fn start(&self, origin: &str, position: u64, place: u64) {
         let _ = self.origin.set(origin.into());
-        self.state.lock().position = position;
+        *self.state.lock() = TailState { position, started_after: place, ..TailState::default() };
     }
 
     /// Returns the `origin` of all durable messages, or `None` if the servers share no database.
@@ -100,10 +102,12 @@ impl TailState {
         self.lagging.get(&client.key).map_or(self.position, |(_, position)| *position)
     }
 
-    /// Returns a position that was delivered when this server delivered the non-durable message at `place`.
-    pub fn position_at(&self, place: u64) -> u64 {
+    /// Returns a position that was delivered when this server delivered the non-durable message at `place`, or `None` if that
+    /// was before it started.
+    pub fn position_at(&self, place: u64) -> Option<u64> {
         let overtaken = self.overtaken.iter().find(|(_, overtaking)| place <= *overtaking);
-        overtaken.map_or(self.position, |(before, _)| *before).min(place)
+        (place > self.started_after)
+            .then(|| overtaken.map_or(self.position, |(before, _)| *before).min(place))
     }
 
     /// Registers the publisher of a run. Call it before the commit, because the run may be read before that returns.

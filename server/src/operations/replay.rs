@@ -101,8 +101,9 @@ impl Replay {
             Start::After(Cursor { position: Some(position), .. })
             | Start::Exactly(Cursor { position: Some(position), .. }) => position,
             Start::After(_) if id.position().is_none() => {
-                let place = if is_from_elsewhere { rewind(id).place } else { id.place };
-                hub.channels.tail.lock().position_at(id.place).min(place)
+                let known = hub.channels.tail.lock().position_at(id.place);
+                let estimate = rewind(id).place;
+                known.map_or(estimate, |known| if is_from_elsewhere { known.min(estimate) } else { known })
             }
             _ => id.place,
         };

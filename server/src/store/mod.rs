@@ -103,7 +103,8 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     }
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
-    hub.channels.tail.start(database.origin(), position);
+    let now = hub.channels.history.next_id(hubbub_hub::Now::read().unix_ms, 1);
+    hub.channels.tail.start(database.origin(), position, now.place);
     if left_out > 0 {
         log::warn!(channels = left_out; "there is no room for all channels of the database");
     }
