@@ -28,7 +28,7 @@
 //! does not restore welcome texts. If the hub refuses its login, it gives up ([`Event::Refused`]).
 //!
 //! While the hub's database is unavailable, publishes, direct messages and idempotent commands are retried until their timeout.
-//! Messages keep their order, and are stored once.
+//! Messages to durable channels keep their order, and are stored once.
 //!
 //! Subscriptions go on after the last message that they got, on whichever server. Losses are always reported: every origin
 //! numbers the messages of each channel, and a missing number is a [`Gap`]. A message comes twice only if its publisher

@@ -12,7 +12,7 @@ promises! {
     CURSOR "what you missed comes first, then everything new, without a gap",
     "client.md":
     DELIVERED_ONCE "and nothing comes twice",
-    ORDER "Messages keep their order, and are stored once.",
+    ORDER "Messages to durable channels keep their order, and are stored once.",
     "protocol.md":
     JOB_DONE "Every message is done at least once",
     ACK_IS_FINAL "`ack` and `nack` are answered once they are committed.",
