@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 /// The outcome of the commits that a run of messages depends on: its history, its jobs, its copies for MQTT sessions.
 ///
-/// It is for protocols that acknowledge messages themselves. Clones share the outcome.
+/// It is for protocols that acknowledge messages themselves, and for pipelines that must stay in order. Clones share the outcome.
 #[derive(Clone, Default)]
 pub struct CommitReceipt(Arc<OnceLock<Refusal>>);
 

@@ -10,11 +10,10 @@ use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
-use crate::store::Fence;
 use crate::store::Store;
 use event_listener::Event;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
-use hubbub_hub::{format, new_name, Batch, Client, Farewell, Hub, Login, Now, Principal};
+use hubbub_hub::{format, new_name, Batch, Client, CommitReceipt, Farewell, Hub, Login, Now, Principal};
 use hubbub_shared::access::{Kind as About, Right};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::duration;
@@ -176,7 +175,7 @@ pub struct Caller {
     /// The rate limiter that its messages are charged to, if any.
     pub rate: Option<Arc<RateLimiter>>,
     /// Keeps its durable publishes in order across failures, if it has asked for that.
-    pub fence: Option<Fence>,
+    pub fence: Option<CommitReceipt>,
 }
 
 impl Caller {

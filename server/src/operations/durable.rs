@@ -5,13 +5,13 @@ use super::context::Server;
 use super::enqueue::matching_groups;
 use super::publish::deliver;
 use crate::engine::GroupJob;
-use crate::store::{as_keep, as_stored, Fence, Job};
+use crate::store::{as_keep, as_stored, Job};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::tail::LocalPublisher;
 use hubbub_hub::{
-    memory, Batch, Channel, Client, Committed, Hub, Item, Now, Past, PendingCommand, Published, Publisher,
-    Reach, Stamp,
+    memory, Batch, Channel, Client, CommitReceipt, Committed, Hub, Item, Now, Past, PendingCommand,
+    Published, Publisher, Reach, Stamp,
 };
 use hubbub_shared::encoding::{Out, PublishedRef};
 use hubbub_shared::message_id::MessageId;
@@ -52,7 +52,7 @@ pub struct Durable {
     groups: Vec<GroupId>,
     /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
     completes: Option<Lease>,
-    fence: Option<Fence>,
+    fence: Option<CommitReceipt>,
     /// Receives the result of a run with one message.
     receipt: Option<async_channel::Sender<Result<Option<Published>, Refusal>>>,
 }
@@ -100,7 +100,7 @@ impl Durable {
     }
 
     /// Makes the run fail if an earlier one with the same fence does.
-    pub fn behind(self, fence: Option<Fence>) -> Durable {
+    pub fn behind(self, fence: Option<CommitReceipt>) -> Durable {
         Durable { fence, ..self }
     }
 
@@ -232,7 +232,7 @@ impl Job for Durable {
         self.messages.memory()
     }
 
-    fn fence(&self) -> Option<&Fence> {
+    fn fence(&self) -> Option<&CommitReceipt> {
         self.fence.as_ref()
     }
 

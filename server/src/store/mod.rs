@@ -6,7 +6,6 @@
 
 pub mod acl;
 mod archive;
-mod fence;
 mod health;
 mod policy;
 mod saver;
@@ -14,14 +13,13 @@ mod transact;
 
 pub use acl::has_acl;
 pub use archive::{message, OnDisk};
-pub use fence::Fence;
 pub use policy::{as_keep, as_retention, RetentionPolicy};
 pub use saver::as_stored;
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, ClockMonitor, Hub, Restored};
+use hubbub_hub::{memory, Batch, ClockMonitor, CommitReceipt, Hub, Restored};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -55,8 +53,9 @@ pub trait Job: Send {
     fn writes_acl(&self) -> bool {
         false
     }
-    /// Returns the fence that it shares with the other jobs of its pipeline.
-    fn fence(&self) -> Option<&Fence> {
+    /// Returns the receipt that it shares with the other jobs of its pipeline. Once one of them fails, the writer refuses all
+    /// later ones, so that none overtakes its retry.
+    fn fence(&self) -> Option<&CommitReceipt> {
         None
     }
     /// Writes it. It is on disk when the transaction is committed.
@@ -347,7 +346,7 @@ impl Writer {
 
     /// Writes the jobs in one transaction.
     fn commit(&mut self, mut jobs: Vec<Box<dyn Job>>) {
-        let refusal = |job: &dyn Job| job.fence().and_then(Fence::refusal);
+        let refusal = |job: &dyn Job| job.fence().and_then(CommitReceipt::failure).cloned();
         let fenced: Vec<_> = jobs.extract_if(.., |job| refusal(&**job).is_some()).collect();
         if !fenced.is_empty() {
             self.finish(fenced, |job| refusal(job).map_or(Ok(()), Err));
@@ -393,7 +392,7 @@ impl Writer {
         }
         let result = written.map_err(|error| health::refusal(&error));
         if let Err(refusal) = &result {
-            jobs.iter().filter_map(|job| job.fence()).for_each(|fence| fence.close(refusal));
+            jobs.iter().filter_map(|job| job.fence()).for_each(|fence| fence.fail(refusal));
         }
         self.finish(jobs, |_| result.clone());
     }
