@@ -191,3 +191,46 @@ impl TailState {
         Some(if position < next.start { next.start } else { next.end })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Item, Stamp};
+    use hubbub_shared::encoding::Payload;
+
+    /// Offers a run of three messages, and returns how many of them were delivered before.
+    fn advance(tail: &mut TailState, previous: u64, first: u64, last_place: u64) -> Option<usize> {
+        let items = [(); 3].map(|()| Item::new(Payload::Text("x")));
+        let run = Run {
+            channel: "ops",
+            origin: "hub-1",
+            from: "ann",
+            at: &Stamp::of(0),
+            first_seq: 1,
+            first_id: MessageId::durable(first),
+            items: &items,
+            once: &[],
+            previous,
+        };
+        tail.advance(&run, last_place).map(|(delivered, _)| delivered)
+    }
+
+    #[test]
+    fn each_message_is_delivered_once_and_in_order() {
+        let mut tail = TailState::default();
+        assert_eq!(advance(&mut tail, 12, 20, 0), None);
+        assert_eq!(advance(&mut tail, 0, 10, 0), Some(0));
+        assert_eq!(advance(&mut tail, 0, 10, 0), Some(3));
+
+        // A page of the database has ended within the next run.
+        assert!(tail.skip(12, 20));
+        assert_eq!((advance(&mut tail, 12, 20, 0), tail.position()), (Some(1), 22));
+    }
+
+    #[test]
+    fn an_id_maps_to_the_position_before_the_runs_that_it_has_overtaken() {
+        let mut tail = TailState { position: 3, started_after: 5, ..TailState::default() };
+        advance(&mut tail, 3, 10, 15);
+        assert_eq!([5, 15, 16].map(|place| tail.position_at(place)), [None, Some(3), Some(12)]);
+    }
+}
