@@ -265,9 +265,9 @@ fn a_subscription_with_a_past_is_there_with_its_first_message() {
 }
 
 #[test]
-fn what_cannot_be_read_any_more_is_done_without() {
-    let (mut session, mut events) = session();
-    let _ops = subscribed(&mut session, 1, "ops");
+fn a_subscription_that_cannot_catch_up_ends_instead_of_skipping_messages() {
+    let (mut session, _events) = session();
+    let ops = subscribed(&mut session, 1, "ops");
     session.routes.confirm(1, Some("Ve5QRQ800H39".parse().unwrap()));
     session.lost("reset");
     let mut lines = Vec::new();
@@ -277,8 +277,7 @@ fn what_cannot_be_read_any_more_is_done_without() {
         "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"since\":\"Ve5QRQ800H39\",\"id\":1}\n"
     );
     let effects = feed(&mut session, &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#]);
-    assert_eq!(text(&effects.lines), "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
-    assert!(!effects.restored);
-    assert!(feed(&mut session, &[r#"{"re":2,"ok":{"channels":["ops"]}}"#]).restored);
-    assert_eq!(received(&mut events), ["Disconnected"]);
+    assert_eq!(text(&effects.lines), "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
+    assert!(effects.restored);
+    assert_eq!(ops.refusal().map(|refusal| refusal.code), Some(Code::Storage));
 }
