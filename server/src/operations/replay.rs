@@ -111,7 +111,7 @@ impl Replay {
             subscriptions,
             start,
             not_before: if let Start::At(at_ms) = start { Some(Stamp::of(at_ms)) } else { None },
-            unchecked: matches!(start, Start::After(_)).then_some(Cursor { id, position: Some(position) }),
+            unchecked: if let Start::After(cursor) = start { Some(cursor) } else { None },
             has_skew,
             position,
             delivered: 0,
