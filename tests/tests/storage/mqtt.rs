@@ -63,7 +63,8 @@ fn expired_retained_messages_free_their_room(disk: &Disk) {
     wait::until("the rows to expire", || {
         (disk.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
     });
-    assert!(sensor.publish("new", &payload, true) < REFUSED);
+    // The cache, which has the quota, follows the commit.
+    wait::until("their room to be free", || (sensor.publish("new", &payload, true) < REFUSED).then_some(()));
 }
 
 /// Starts two linked servers on one database.
