@@ -365,8 +365,10 @@ impl Stage {
                 as usize;
         let history_disk_bytes =
             self.take("history-disk-bytes", own.history_disk_bytes, bytes(0..=65_536 * GIB), show_bytes);
+        // The history must leave room for large messages on a small machine.
+        let default_total = own.history_total_bytes.min(max_memory / 8);
         let history_total_bytes =
-            self.take("history-total-bytes", own.history_total_bytes, bytes(0..=1024 * GIB), show_bytes);
+            self.take("history-total-bytes", default_total, bytes(0..=1024 * GIB), show_bytes);
         let max_factor_bits =
             self.take("max-factor-bits", own.max_factor_bits as usize, count(1..=64), usize::to_string)
                 as u32;

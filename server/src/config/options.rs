@@ -180,7 +180,7 @@ options! {
         "How long a non-durable channel keeps a message";
     "history-disk-bytes" "BYTES" ["1GiB"]
         "The disk budget of all non-durable channels together. Beyond it, the largest ones lose their oldest messages";
-    "history-total-bytes" "BYTES" ["256MiB"]
+    "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
         "Memory for the history of all channels together. Beyond it, busy channels lose messages that are not saved yet";
     "max-factor-bits" "N" ["64"]
         "The most bits of a number to factor. If too low, legitimate requests are refused";

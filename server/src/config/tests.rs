@@ -43,7 +43,10 @@ fn the_defaults_are_the_protocols() {
     assert_eq!((name.as_str(), join, secrets, lan), ("hubbub", vec![], vec![], false));
     assert_eq!(run_dir, Path::new("/tmp/hubbub-run-1000"));
     assert_eq!(config.ready_file, None);
-    assert_eq!(config.limits, Limits { max_clients: 960, ..Limits::default() });
+    assert_eq!(
+        config.limits,
+        Limits { max_clients: 960, history_total_bytes: 128 << 20, ..Limits::default() }
+    );
     assert_eq!((config.log_level, config.log_format), (LevelFilter::Info, LogFormat::Json));
     assert_eq!(config.drain_deadline, Duration::from_secs(5));
     assert!(warnings.is_empty(), "{warnings:?}");
@@ -64,7 +67,7 @@ fn every_option_is_read_and_its_documented_default_is_right() {
         // Defaults that depend on the machine are described in words.
         let in_words =
             ["name", "run-dir", "workers", "data-dir", "pid-file", "log-format", "max-memory", "max-clients"];
-        let in_words = in_words.contains(&option.name);
+        let in_words = in_words.contains(&option.name) || told.ends_with("--max-memory");
         let same = match (values::duration_text(told), values::duration_text(value)) {
             (Ok(told), Ok(value)) => told == value,
             _ => told == value,

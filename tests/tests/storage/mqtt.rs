@@ -52,7 +52,7 @@ fn retained_messages_are_bytes_and_go_with_their_channel(disk: &Disk) {
 }
 
 fn expired_retained_messages_free_their_room(disk: &Disk) {
-    let hub = disk.hub().args(["--max-memory", "64MiB"]).start();
+    let hub = disk.hub().args(["--max-memory", "64MiB", "--history-bytes", "256KiB"]).start();
     let (mut sensor, payload) = (client(&hub), "x".repeat(500_000));
     for n in 0..16 {
         let for_a_second = [0, 1, 5, 0x02, 0, 0, 0, 1];
