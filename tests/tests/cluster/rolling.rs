@@ -123,11 +123,12 @@ impl Received {
     }
 }
 
-/// Reads until the `end` message of each publisher.
+/// Reads until the `end` message of each publisher, and until the subscriber is connected. A replay may contain those messages,
+/// and precedes [`Delivery::Reconnected`].
 fn receive(items: &Items<Delivery>, mut publishers: usize) -> Received {
     let mut received = Received::default();
     let mut lost = None;
-    while publishers > 0 {
+    while publishers > 0 || lost.is_some() {
         let (at, delivery) = items.next();
         match delivery {
             Delivery::Message(message) => {
@@ -136,11 +137,10 @@ fn receive(items: &Items<Delivery>, mut publishers: usize) -> Received {
                 publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
-            Delivery::Disconnected => lost = Some(at),
+            Delivery::Disconnected => lost = lost.or(Some(at)),
             Delivery::Reconnected => received.away.extend(lost.take().map(|lost| (lost, at))),
         }
     }
-    assert!(lost.is_none(), "it is connected at the end");
     received
 }
 
