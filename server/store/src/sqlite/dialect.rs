@@ -3,11 +3,13 @@
 use crate::{Param, Row, ToParam, Value};
 use rusqlite::types::{Null, ValueRef};
 use rusqlite::{CachedStatement, Connection, Result};
+use std::cell::RefCell;
+use std::collections::HashMap;
 
 /// The number of prepared statements that a connection caches: more than the crate has.
 pub(super) const CACHED_STATEMENTS: usize = 256;
 
-pub(super) fn query(connection: &Connection, sql: &str, params: &[&dyn ToParam]) -> Result<Vec<Row>> {
+pub(super) fn query(connection: &Connection, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>> {
     let mut statement = bind(connection, sql, params)?;
     let columns = statement.column_count();
     let decode = |row: &rusqlite::Row<'_>| {
@@ -25,15 +27,19 @@ pub(super) fn query(connection: &Connection, sql: &str, params: &[&dyn ToParam])
     rows
 }
 
-pub(super) fn execute(connection: &Connection, sql: &str, params: &[&dyn ToParam]) -> Result<u64> {
+pub(super) fn execute(connection: &Connection, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64> {
     Ok(bind(connection, sql, params)?.raw_execute()? as u64)
 }
 
-pub(super) fn execute_many(connection: &Connection, sql: &str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>> {
+pub(super) fn execute_many(
+    connection: &Connection,
+    sql: &'static str,
+    rows: &[Vec<Param<'_>>],
+) -> Result<Vec<u64>> {
     if rows.is_empty() {
         return Ok(Vec::new());
     }
-    let mut statement = connection.prepare_cached(&translate(sql))?;
+    let mut statement = prepare(connection, sql)?;
     let run = |row: &Vec<Param<'_>>| {
         set_params(&mut statement, row.iter().copied())?;
         Ok(statement.raw_execute()? as u64)
@@ -41,10 +47,21 @@ pub(super) fn execute_many(connection: &Connection, sql: &str, rows: &[Vec<Param
     rows.iter().map(run).collect()
 }
 
-fn bind<'c>(connection: &'c Connection, sql: &str, params: &[&dyn ToParam]) -> Result<CachedStatement<'c>> {
-    let mut statement = connection.prepare_cached(&translate(sql))?;
+fn bind<'c>(
+    connection: &'c Connection,
+    sql: &'static str,
+    params: &[&dyn ToParam],
+) -> Result<CachedStatement<'c>> {
+    let mut statement = prepare(connection, sql)?;
     set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
     Ok(statement)
+}
+
+/// Prepares a shared statement. Each thread translates it once.
+fn prepare<'c>(connection: &'c Connection, sql: &'static str) -> Result<CachedStatement<'c>> {
+    thread_local!(static TRANSLATED: RefCell<HashMap<*const str, String>> = RefCell::default());
+    TRANSLATED
+        .with_borrow_mut(|all| connection.prepare_cached(all.entry(sql).or_insert_with(|| translate(sql))))
 }
 
 fn set_params<'a>(
