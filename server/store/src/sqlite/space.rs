@@ -5,13 +5,15 @@
 use super::files::Files;
 use rusqlite::{Connection, Result};
 use std::fs;
+use std::time::{Duration, Instant};
 
 const PAGE_BYTES: u64 = 4_096;
 /// The space that is left to the log: twice its length at a checkpoint, or a quarter of a small disk.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
 const MAX_LOG_PAGES: u64 = 4_000;
-/// With this much space left, no transaction can use it up.
+/// This much space cannot be used up within [`PLENTY_LASTS`].
 const PLENTY: u64 = 4 << 30;
+const PLENTY_LASTS: Duration = Duration::from_millis(100);
 /// SQLite's largest `max_page_count`.
 const UNLIMITED: u64 = 0xffff_fffe;
 /// A full database has room again once this many pages are available, so that its state does not flap.
@@ -31,11 +33,17 @@ pub(super) struct SpaceLimit {
     /// The pages that the file may have for [`Purpose::Messages`], and the reserve in pages. `None` is unlimited.
     pages: Option<(u64, u64)>,
     applied: Option<u64>,
+    measured_at: Option<Instant>,
 }
 
 impl SpaceLimit {
     /// Measures the disk. A database in memory has none.
     pub(super) fn measure(&mut self, files: &Files) {
+        if self.pages.is_none() && self.measured_at.is_some_and(|at| at.elapsed() < PLENTY_LASTS) {
+            return;
+        }
+        self.measured_at = Some(Instant::now());
+
         let length = |path| fs::metadata(path).map_or(0, |file| file.len());
         self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
             let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
