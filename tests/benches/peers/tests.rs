@@ -183,7 +183,17 @@ fn only_what_says_so_means_that_a_message_is_stored() {
         stores.store(7, &format!("{STORED}001"), b"abc", &mut out);
         assert!(String::from_utf8(out).unwrap().contains("stored.001"), "{key}");
     }
-    assert!(protocol("mosquitto").stores().is_none() && protocol("kernel").stores().is_none());
+    assert!(protocol("kernel").stores().is_none());
+}
+
+#[test]
+fn a_session_acknowledges_a_delivery_with_its_packet_id() {
+    let sessions = protocol("mosquitto").sessions().unwrap();
+    let (mut publish, mut ack) = (Vec::new(), Vec::new());
+    sessions.store(0, "live.001", b"abc", &mut publish);
+    assert!(sessions.acknowledge(&publish, &mut ack));
+    assert!(sessions.is_stored(&ack));
+    assert!(!sessions.is_stored(&publish) && !sessions.acknowledge(&ack, &mut Vec::new()));
 }
 
 #[test]

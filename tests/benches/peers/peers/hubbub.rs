@@ -18,7 +18,7 @@ pub const POSTGRES_PEER: Peer = Peer {
 };
 
 pub const MQTT_PEER: Peer = Peer {
-    features: &[Feature::Relays],
+    features: &[Feature::Relays, Feature::Stores, Feature::Sessions],
     ..peer("hubbub-mqtt", "hubbubd, MQTT", super::mosquitto::PEER.protocol)
 };
 pub const NATS_PEER: Peer = Peer {

@@ -50,7 +50,9 @@ pub enum Feature {
     Clusters,
     /// It answers a publish when the message is stored.
     Stores,
-    /// It stores them in PostgreSQL, with a synchronous replica.
+    /// It delivers to persistent sessions, which acknowledge each message.
+    Sessions,
+    /// It stores messages in PostgreSQL, with a synchronous replica.
     Postgres,
     /// It passes messages on over TLS.
     Tls,
@@ -127,6 +129,8 @@ pub const BEFORE: &[Peer] = &[
     Peer { key: "before-text", title: "before, text", role: Role::Before, ..hubbub::TEXT_PEER },
     Peer { key: "before-json", title: "before, JSON", role: Role::Before, ..hubbub::JSON_PEER },
     Peer { key: "before-frame", title: "before, frames", role: Role::Before, ..hubbub::FRAME_PEER },
+    Peer { key: "before-mqtt", title: "before, MQTT", role: Role::Before, ..hubbub::MQTT_PEER },
+    Peer { key: "before-postgres", title: "before, PostgreSQL", role: Role::Before, ..hubbub::POSTGRES_PEER },
     Peer { key: "before-sse", title: "before, SSE", role: Role::Before, ..http::HUB_EVENTS },
     Peer { key: "before-ws", title: "before, WebSocket", role: Role::Before, ..http::HUB_SOCKETS },
 ];
@@ -179,6 +183,11 @@ pub trait Protocol {
     fn stores(&self) -> Option<&dyn Stores> {
         None
     }
+
+    /// Persistent sessions, where the protocol has them.
+    fn sessions(&self) -> Option<&dyn Sessions> {
+        None
+    }
 }
 
 /// The bytes of requests and replies.
@@ -207,12 +216,24 @@ pub trait Stores {
     /// What each client says before it publishes.
     fn prepare(&self, _client: usize, _out: &mut Vec<u8>) {}
 
-    /// Publishes to a channel that starts with [`STORED`].
+    /// Publishes, and asks for an acknowledgement.
     fn store(&self, client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
     /// Whether a unit says that the message is stored.
     fn is_stored(&self, unit: &[u8]) -> bool;
 }
+
+/// The bytes of a persistent session. Its connection has the name [`SESSION`].
+pub trait Sessions: Stores {
+    /// Subscribes to all channels that start with `prefix`, with acknowledgement.
+    fn subscribe_below(&self, prefix: &str, out: &mut Vec<u8>);
+
+    /// Acknowledges a delivery. Returns false for any other unit.
+    fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
+}
+
+/// The name of the client with a persistent session.
+pub const SESSION: &str = "sess";
 
 /// What the names of channels start with whose messages are stored.
 pub const STORED: &str = "stored.";

@@ -1,6 +1,6 @@
-//! mosquitto and MQTT 3.1.1 at QoS 0. MQTT 3.1.1 has no requests and replies, so it has no such row.
+//! mosquitto and MQTT 3.1.1, at QoS 0 unless a row waits for acknowledgements. MQTT 3.1.1 has no requests and replies.
 
-use super::{Feature, Peer, Place, Protocol, Role};
+use super::{Feature, Peer, Place, Protocol, Role, Sessions, Stores, SESSION};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;
@@ -14,7 +14,7 @@ pub const PEER: Peer = Peer {
     install: "apt install mosquitto",
     version: &["-h"],
     configure,
-    features: &[Feature::Relays],
+    features: &[Feature::Relays, Feature::Sessions],
     since: [0, 0],
     protocol: &Mqtt,
 };
@@ -34,12 +34,17 @@ fn configure(command: &mut Command, &Place { dir, port, .. }: &Place<'_>) -> io:
 struct Mqtt;
 
 const PUBLISH: u8 = 0x30;
+const PUBLISH_QOS_1: u8 = 0x32;
+const PUBACK: u8 = 0x40;
+const CLEAN_SESSION: u8 = 0x02;
 
 impl Protocol for Mqtt {
     fn hello(&self, name: &str, out: &mut Vec<u8>) {
-        let mut body = b"\x00\x04MQTT\x04\x02\x00\x00".to_vec();
+        let is_persistent = name == SESSION;
+        let mut body = b"\x00\x04MQTT\x04".to_vec();
+        body.extend([if is_persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
         // An empty client id asks for a fresh one; publishers have names of their own.
-        text(if name.starts_with('p') { name } else { "" }, &mut body);
+        text(if is_persistent || name.starts_with('p') { name } else { "" }, &mut body);
         packet(0x10, &[&body], out);
     }
 
@@ -89,6 +94,43 @@ impl Protocol for Mqtt {
         let (head, _) = header(unit)?;
         let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
         unit.get(head + 2 + topic..)
+    }
+
+    fn stores(&self) -> Option<&dyn Stores> {
+        Some(self)
+    }
+
+    fn sessions(&self) -> Option<&dyn Sessions> {
+        Some(self)
+    }
+}
+
+impl Stores for Mqtt {
+    fn store(&self, _client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
+        let mut topic = Vec::new();
+        text(&channel.replace('.', "/"), &mut topic);
+        packet(PUBLISH_QOS_1, &[&topic, &[0, 1], payload], out);
+    }
+
+    fn is_stored(&self, unit: &[u8]) -> bool {
+        unit == [PUBACK, 2, 0, 1]
+    }
+}
+
+impl Sessions for Mqtt {
+    fn subscribe_below(&self, prefix: &str, out: &mut Vec<u8>) {
+        let mut filter = Vec::new();
+        text(&format!("{}#", prefix.replace('.', "/")), &mut filter);
+        packet(0x82, &[&[0, 1], &filter, &[1]], out);
+    }
+
+    fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+        let packet_id = || {
+            let (head, _) = header(unit).filter(|_| unit[0] == PUBLISH_QOS_1)?;
+            let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
+            unit.get(head + 2 + topic..)?.first_chunk::<2>()
+        };
+        packet_id().map(|id| packet(PUBACK, &[id], out)).is_some()
     }
 }
 

@@ -75,6 +75,10 @@ pub enum Kind {
     Stored {
         clients: usize,
     },
+    /// The same on non-durable channels, to one persistent session that acknowledges each message.
+    Session {
+        clients: usize,
+    },
     /// Publishing to nobody by so many clients that each wait for the answer; over one connection each, or over a new one for
     /// each message.
     Posts {
@@ -152,6 +156,10 @@ const fn over_http(work: Work) -> Work {
 
 const fn stored(key: &'static str, clients: usize, rows: &'static [Row]) -> Work {
     Work { key, kind: Kind::Stored { clients }, rows, slow: false, needs: Feature::Stores }
+}
+
+const fn session(key: &'static str, clients: usize, rows: &'static [Row]) -> Work {
+    Work { key, kind: Kind::Session { clients }, rows, slow: false, needs: Feature::Sessions }
 }
 
 const fn slow(work: Work) -> Work {
@@ -386,6 +394,8 @@ pub const WORKS: &[Work] = &[
             "stored-1024-p99" "stored, 1,024 clients wait, p99" Micros "message"
         ],
     ),
+    session("qos1-1", 1, rows!["qos1-1" "QoS 1, 1 client → 1 persistent session" Rate "message"]),
+    session("qos1-64", 64, rows!["qos1-64" "QoS 1, 64 clients → 1 persistent session" Rate "message"]),
 ];
 
 /// How long nothing may happen before a server counts as stuck; all connections of a crowd have so
@@ -407,7 +417,10 @@ impl Work {
     pub fn files(&self, seconds: f64) -> u64 {
         let connections = match self.kind {
             Kind::Stream(stream) => stream.publishers + stream.subscribers + stream.wildcards / SUBSCRIPTIONS,
-            Kind::Crowd { clients } | Kind::Stored { clients } | Kind::Posts { clients, .. } => clients + 2,
+            Kind::Crowd { clients }
+            | Kind::Stored { clients }
+            | Kind::Session { clients }
+            | Kind::Posts { clients, .. } => clients + 2,
             Kind::Calls { .. } | Kind::Latency => 2,
             // The generator keeps the sockets of those that are gone.
             Kind::Churn { per_second } => (per_second as f64 * CHURN_SECONDS * seconds) as usize + 2,
@@ -431,6 +444,10 @@ impl Work {
             Kind::Crowd { clients } => bench.crowd(clients).map(Some),
             Kind::Stored { clients } => match protocol.stores() {
                 Some(stores) => bench.stored(stores, clients).map(Some),
+                None => Ok(None),
+            },
+            Kind::Session { clients } => match protocol.sessions() {
+                Some(sessions) => bench.session(sessions, clients).map(|sample| Some(vec![sample])),
                 None => Ok(None),
             },
             Kind::Posts { clients, keeps } if protocol.answers_publish() => {
