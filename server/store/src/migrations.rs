@@ -21,6 +21,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/012_staging.sql"),
     include_str!("../migrations/013_bytes.sql"),
     include_str!("../migrations/014_gaps.sql"),
+    include_str!("../migrations/015_position_view.sql"),
     // Append here.
 ];
 

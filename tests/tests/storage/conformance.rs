@@ -1,8 +1,9 @@
 //! The contract of the store, checked against both databases without a server.
 
-use hubbub_store::repository::channels;
+use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
-use hubbub_store::{Database, Durability, Error, Transaction, Value};
+use hubbub_store::repository::{channels, history};
+use hubbub_store::{Adds, Database, Durability, Error, Record, Transaction, Value};
 use hubbub_tests::{on_every_store, Disk};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ on_every_store!(
     an_expired_lease_is_fenced_off,
     a_timer_is_replaced_and_cancelled_by_its_key,
     jobs_are_deleted_with_their_owner_channel_or_queue,
+    the_last_position_outlives_its_message,
 );
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -120,4 +122,21 @@ fn jobs_are_deleted_with_their_owner_channel_or_queue(disk: &Disk) {
         assert_ne!(queue::open(sql, "test")?, id);
         Ok(())
     });
+}
+
+fn the_last_position_outlives_its_message(disk: &Disk) {
+    let database = &mut *disk.open("alpha");
+    let adds = [Adds { channel: "ops".into(), keys: Vec::new() }];
+    let mut transaction = database.begin(Durability::Disk, &adds).unwrap();
+    for place in [7, 9] {
+        let record = Record { place, server: Some(MessageId::DURABLE), ..Record::default() };
+        transaction.append("ops", 0, &record).unwrap();
+        assert_eq!(transaction.last_position().unwrap(), place);
+    }
+    transaction.commit().unwrap();
+
+    let mut reader = database.reader().unwrap();
+    assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
+    assert_eq!(commit(database, |sql| sql.execute("DELETE FROM message WHERE server = 0", &[])), 2);
+    assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
 }

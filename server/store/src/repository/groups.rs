@@ -49,7 +49,7 @@ pub struct Status {
 }
 
 /// Returns the version of the set of groups and their owners.
-pub fn version(sql: &mut (impl Sql + ?Sized)) -> Result<i64, Error> {
+pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
     sql.query_one("SELECT groups_version FROM hub", &[])?.get(0)
 }
 

@@ -82,4 +82,3 @@ UPDATE main.access SET entry = CAST(max(CAST(entry AS INTEGER), (
     SELECT 2 * ifnull(sum(bytes + 100 * messages), 0) FROM main.channel WHERE NOT kept
 )) AS TEXT) WHERE key = 'policy/history-disk-bytes';
 
-UPDATE main.durable_position SET position = max(position, (SELECT ifnull(max(place), 0) FROM main.message WHERE server = 0));

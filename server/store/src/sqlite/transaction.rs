@@ -6,7 +6,7 @@ use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::page::to_columns;
-use crate::repository::history;
+use crate::repository::{groups, history};
 use crate::{ChannelState, Error, Kind, Param, Record, Row, Sql, Taken, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
@@ -70,8 +70,10 @@ pub struct SqliteTransaction<'a> {
     pub(crate) memory: &'a mut Memory,
     insert: CachedStatement<'a>,
     pub(super) last_place: u64,
-    /// The last position of a durable message, once it is known, and whether the commit has to store it.
-    position: Option<(u64, bool)>,
+    /// The last position of a durable message, once it has been read.
+    position: Option<u64>,
+    /// [`groups::version`], once it has been read and until a statement may have changed it.
+    groups_version: Option<i64>,
     state: State,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -104,6 +106,7 @@ impl<'a> SqliteTransaction<'a> {
             insert,
             last_place,
             position: None,
+            groups_version: None,
             state: State::Open,
             _guard: guard,
         };
@@ -136,8 +139,8 @@ impl<'a> SqliteTransaction<'a> {
         record: &Record<'_>,
         number: impl FnOnce(&mut Counts) -> u64,
     ) -> Result<u64, Error> {
-        if record.server == Some(MessageId::DURABLE) && record.place > self.last_position()? {
-            self.position = Some((record.place, true));
+        if record.server == Some(MessageId::DURABLE) {
+            self.position = self.position.map(|position| position.max(record.place));
         }
         self.part(|this| {
             let origin = this.memory.origin(this.connection, record.origin)?;
@@ -206,14 +209,17 @@ impl<'a> SqliteTransaction<'a> {
 
 impl Sql for SqliteTransaction<'_> {
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+        self.groups_version = None;
         self.part(|this| dialect::query(this.connection, sql, params))
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        self.groups_version = None;
         self.part(|this| dialect::execute(this.connection, sql, params))
     }
 
     fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+        self.groups_version = None;
         self.part(|this| dialect::execute_many(this.connection, sql, rows))
     }
 }
@@ -241,10 +247,13 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn last_position(&mut self) -> Result<u64, Error> {
-        if self.position.is_none() {
-            self.position = Some((history::last_position(self)?, false));
-        }
-        Ok(self.position.map_or(0, |(position, _)| position))
+        let position = self.position.map_or_else(|| history::last_position(self), Ok)?;
+        Ok(*self.position.insert(position))
+    }
+
+    fn groups_version(&mut self) -> Result<i64, Error> {
+        let version = self.groups_version.map_or_else(|| groups::version(self), Ok)?;
+        Ok(*self.groups_version.insert(version))
     }
 
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
@@ -422,9 +431,6 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
-        if let Some((position, true)) = self.position {
-            self.execute("INSERT OR REPLACE INTO durable_position VALUES (1, $1)", &[&position])?;
-        }
         self.part(|this| {
             this.memory.channels.write(this.connection)?;
             this.connection.prepare_cached("COMMIT")?.execute([])?;

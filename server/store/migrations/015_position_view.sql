@@ -1,0 +1,17 @@
+-- SQLite has one writer, so no row has to be locked for the next position. Deriving it from the messages saves each durable
+-- commit two of six pages.
+
+-- only sqlite
+-- The greatest position of a durable message that was deleted.
+CREATE TABLE deleted_position (position INTEGER NOT NULL) STRICT;
+INSERT INTO deleted_position SELECT ifnull(max(position), 0) FROM durable_position;
+CREATE TRIGGER message_deleted AFTER DELETE ON message WHEN old.server = 0 BEGIN
+    UPDATE deleted_position SET position = old.place WHERE position < old.place;
+END;
+
+DROP TABLE durable_position;
+CREATE VIEW durable_position AS
+SELECT max(
+    (SELECT ifnull(max(position), 0) FROM deleted_position),
+    (SELECT ifnull(max(place), 0) FROM message WHERE server = 0)
+) AS position;
