@@ -19,7 +19,13 @@ fn apprise(to: &str, args: &[&str]) -> Option<Finished> {
 fn apprise_sends_a_notification_and_a_file() {
     let hub = Hub::start();
     let mut stream = hub.stream("/ops/json", &[]);
-    stream.must_line();
+    // On a busy machine, Apprise takes long enough to start that a keepalive comes between two messages.
+    let mut next_message = || loop {
+        let event: Value = serde_json::from_str(&stream.must_line()).unwrap();
+        if event["event"] == "message" {
+            break event;
+        }
+    };
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("df.txt");
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
@@ -27,7 +33,7 @@ fn apprise_sends_a_notification_and_a_file() {
     for file in [&[][..], &["--attach", log.to_str().unwrap()]] {
         let Some(sent) = apprise(&to, &[&["--title", "Küche"], file].concat()) else { return };
         sent.ok();
-        let message: Value = serde_json::from_str(&stream.must_line()).unwrap();
+        let message = next_message();
         assert_eq!((&message["title"], &message["message"]), (&json!("Küche"), &json!("disk full")));
         assert_eq!((&message["priority"], &message["tags"]), (&json!(4), &json!(["disk", "warning"])));
         assert_eq!(
@@ -37,7 +43,7 @@ fn apprise_sends_a_notification_and_a_file() {
     }
     // A text as long as Apprise sends at most is no file.
     apprise(&to, &["--body", &"x".repeat(7_800)]).unwrap().ok();
-    assert!(stream.must_line().contains(&"x".repeat(7_800)));
+    assert_eq!(next_message()["message"], "x".repeat(7_800));
 }
 
 #[test]
