@@ -6,7 +6,7 @@ use crate::data_dir::{has_own_database, Location, Marker};
 use anyhow::{bail, Context};
 use hubbub_hub::Stamp;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
-use hubbub_store::{Database, Durability, Postgres, Reader, Report, Sqlite, SqliteReader};
+use hubbub_store::{Database, Durability, Postgres, Report, Sqlite, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -68,7 +68,7 @@ impl Engine {
         // Jobs that fail again in the meantime must not prolong the loop.
         let name = channel.clone();
         let newest = self.store.query(tenant, move |reader| {
-            let page = reader.newest(name.as_str(), Range::ALL, 1, 1)?;
+            let page = history::newest(reader, name.as_str(), Range::ALL, 1, 1)?;
             Ok(page.iter().map(|(_, record)| record.place).max().unwrap_or(0))
         });
         let (until, mut retried) = (newest.await?, 0);

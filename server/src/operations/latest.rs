@@ -7,6 +7,7 @@ use crate::store;
 use hubbub_hub::{Since, Subscription};
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::event::Message;
+use hubbub_store::repository::history;
 use hubbub_store::Range;
 
 /// Sends the latest message of each channel in `new`, oldest first, and then all later ones. Wildcards have no latest message.
@@ -34,7 +35,8 @@ pub fn follow_latest(asker: Asker<'_>, new: Vec<Subscription>) -> Result<Outcome
         engine.store.query(client.tenant().id, move |reader| {
             let (mut found, mut bytes) = (Vec::new(), 0);
             for name in &names {
-                let page = reader.newest(name, Range { after: 0, before: cursor.place }, 1, max_bytes)?;
+                let page =
+                    history::newest(reader, name, Range { after: 0, before: cursor.place }, 1, max_bytes)?;
                 bytes += page.iter().map(|(_, record)| record.bytes() as usize).sum::<usize>();
                 if bytes > max_bytes {
                     break;

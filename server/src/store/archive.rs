@@ -9,6 +9,7 @@ use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
+use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Adds, Error, Range, Reader, Record, Transaction};
 use std::collections::BTreeSet;
@@ -138,14 +139,14 @@ pub fn message(channel: &str, record: &Record<'_>, server: u16) -> Option<Messag
 fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, Error> {
     let message = |(channel, record): (&str, Record<'_>)| {
         // Each server tells of all others, so in a shared database such events are there once for each.
-        let is_foreign = record.server.is_some() && is_servers_own(channel);
+        let is_foreign = record.server != Some(server) && is_servers_own(channel);
         message(channel, &record, server).filter(|_| !is_foreign)
     };
     let json = match what {
         LookUp::Last { channel, since, limit, window } => {
             // Another server may have made the channel durable.
             let window = match window {
-                Some(window) if !reader.is_durable(channel)? => Some(window),
+                Some(window) if channels::get(reader, channel)?.metadata.retention.is_none() => Some(window),
                 _ => None,
             };
             let limit = window.map_or(*limit, |window| window.limits.messages.min(*limit));
@@ -155,7 +156,7 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
                 Since::AfterId(id) => id.place,
             };
             let range = Range { after, ..Range::ALL };
-            let page = reader.newest(channel, range, limit, MAX_HISTORY_BYTES)?;
+            let page = history::newest(reader, channel, range, limit, MAX_HISTORY_BYTES)?;
             let size = |(_, record): (&str, Record<'_>)| (id(&record, server), record.bytes() as usize);
             let retained = window.map(|window| window.retained(page.iter().map(size)));
             let is_wanted = |(_, record): &(&str, Record<'_>)| {

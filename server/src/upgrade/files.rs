@@ -2,7 +2,7 @@
 
 use crate::data_dir::{has_own_database, Flag, Location, Marker, SQLITE_FILE};
 use anyhow::{bail, Context};
-use hubbub_store::{Error, Reader, Sql, Sqlite, SqliteReader};
+use hubbub_store::{Error, Sql, Sqlite, SqliteReader};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Database, Durability, Payload, Range, Record, Sqlite};
 use std::time::{Duration, Instant};
 
@@ -149,16 +150,22 @@ fn main() {
         (publisher.database.reader().unwrap(), publisher)
     };
     let middle = ((NOW_MS as u64) << 13) + 150_000 * 7;
+    let query = |accept, most| Query {
+        after: Some(middle),
+        position: middle,
+        names: None,
+        accept,
+        most,
+        bytes: 1 << 20,
+    };
+    let (all, one) = (query(&|_| true, 1000), query(&|name| name == "builds.7", 100));
     measure("read the newest 100 of a channel", 100, 1000, prepare, |(reader, _)| {
-        assert_eq!(reader.newest("builds.7", Range::ALL, 100, 1 << 20).unwrap().len(), 100);
+        assert_eq!(history::newest(&mut **reader, "builds.7", Range::ALL, 100, 1 << 20).unwrap().len(), 100);
     });
     measure("replay 1000 of 1000 channels", 1000, 100, prepare, |(reader, _)| {
-        assert_eq!(reader.replay(middle, None, &mut |_| true, 1000, 1 << 20).unwrap().len(), 1000);
+        assert_eq!(history::read(&mut **reader, &all).unwrap().len(), 1000);
     });
     measure("replay 100 of one channel among 1000", 100, 100, prepare, |(reader, _)| {
-        assert_eq!(
-            reader.replay(middle, None, &mut |name| name == "builds.7", 100, 1 << 20).unwrap().len(),
-            100
-        );
+        assert_eq!(history::read(&mut **reader, &one).unwrap().len(), 100);
     });
 }

@@ -5,9 +5,7 @@
 use crate::migrations::TABLES;
 use crate::repository::channels;
 use crate::repository::history::{self, Query};
-use crate::{
-    Adds, Channel, Database, Durability, Error, Kind, Reader, Record, Sql, Sqlite, ToParam, Transaction,
-};
+use crate::{Adds, Channel, Database, Durability, Error, Kind, Reader, Sql, Sqlite, ToParam, Transaction};
 
 /// Messages in one transaction, and their maximum size in bytes. A guess.
 const PAGE: usize = 5_000;
@@ -38,14 +36,16 @@ pub fn copy(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Copied, Error> {
     // One lists while the other reads.
-    let (lists, mut reader) = (from.reader()?, from.reader()?);
+    let (mut lists, mut reader) = (from.reader()?, from.reader()?);
     commit(to, Durability::Disk, |sql| begin(sql, from.origin()))?;
 
-    let (total, mut copied, mut result) = (reader.messages()?, Copied::default(), Ok(()));
+    let total = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) FROM channel WHERE name IS NOT NULL";
+    let (total, mut copied, mut result) =
+        (reader.query_one(total, &[])?.get::<u64>(0)?, Copied::default(), Ok(()));
     lists.channels(&mut |channel| {
         if result.is_ok() {
             copied.channels += 1;
-            result = copy_channel(&mut *reader, from.server(), &channel, to, &mut |messages| {
+            result = copy_channel(&mut *reader, &channel, to, &mut |messages| {
                 copied.messages += messages;
                 progress(copied.messages, total.max(copied.messages));
             });
@@ -101,7 +101,6 @@ fn begin(sql: &mut dyn Transaction, source: &str) -> Result<(), Error> {
 
 fn copy_channel(
     reader: &mut dyn Reader,
-    source_server: u16,
     channel: &Channel<'_>,
     to: &mut dyn Database,
     progress: &mut dyn FnMut(u64),
@@ -118,7 +117,7 @@ fn copy_channel(
         let mut transaction =
             to.begin(Durability::Soon, &[Adds { channel: name.to_owned(), keys: Vec::new() }])?;
         for (_, record) in page.iter() {
-            transaction.save(name, &Record { server: record.server.or(Some(source_server)), ..record })?;
+            transaction.save(name, &record)?;
         }
         transaction.count(name, channel.last_seq, channel.published, channel.created_ms)?;
         channels::copy(reader, &mut *transaction, name)?;

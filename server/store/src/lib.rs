@@ -3,11 +3,12 @@
 //! This crate is plain functions that block: it knows no async runtime. The server
 //! calls [`Database`] from the one thread that writes, and any number of [`Reader`]s from threads for blocking work.
 //!
-//! Whatever is written or read is borrowed ([`Record`], [`Channel`], …), so that a message costs no allocation here.
+//! Whatever is written is borrowed ([`Record`], [`Channel`], …), so that a message costs no allocation here.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let folder = tempfile::tempdir()?;
+//! use hubbub_store::repository::history;
 //! use hubbub_store::{Database, Durability, Payload, Range, Record, Sqlite};
 //!
 //! let now_ms = 1_797_532_800_000;
@@ -18,7 +19,7 @@
 //! let seq = transaction.append("ops", 0, &record)?;
 //! transaction.commit()?;
 //!
-//! let page = database.reader()?.newest("ops", Range::ALL, 10, 1 << 20)?;
+//! let page = history::newest(&mut *database.reader()?, "ops", Range::ALL, 10, 1 << 20)?;
 //! assert_eq!(page.iter().map(|(_, record)| record.payload.to_str()).collect::<Vec<_>>(), ["hello"]);
 //! # assert_eq!(seq, 1);
 //! # Ok(())
@@ -55,7 +56,7 @@ pub struct Record<'a> {
     pub seq: u64,
     /// The id of the server run that accepted it.
     pub origin: &'a str,
-    /// The number of the server that accepted it, if that was another one.
+    /// The number of the server that accepted it. A writer may omit its own.
     pub server: Option<u16>,
     /// When, in milliseconds since 1970.
     pub at_ms: i64,

@@ -2,8 +2,7 @@
 //! several.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Channel, ChannelState, Error, Expiry, Page, Record, Sql, Taken};
-use std::path::Path;
+use crate::{Channel, ChannelState, Error, Expiry, Record, Sql, Taken};
 use std::time::Duration;
 
 /// What a commit survives.
@@ -167,29 +166,8 @@ pub trait Reader: Sql + Send {
     fn set_expiry(&mut self, expiry: Expiry);
     /// Returns what was last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
     fn expiry(&self) -> Expiry;
-    /// The newest messages of a channel: at most `most` of together `bytes`, but at least one.
-    fn newest(&self, channel: &str, range: Range, most: usize, bytes: usize) -> Result<Page, Error>;
-    /// The first messages after a place in these channels, or in all that `accept` wants, in the order of their places: at
-    /// most `most` of together `bytes`, but at least one. If [`Page::has_more`], continue after the last place.
-    /// Omits the messages with the server number 0.
-    ///
-    /// A page takes one scan of the channel names at most, and none if `accept` selects some percent of the messages.
-    fn replay(
-        &self,
-        after: u64,
-        names: Option<&[&str]>,
-        accept: &mut dyn FnMut(&str) -> bool,
-        most: usize,
-        bytes: usize,
-    ) -> Result<Page, Error>;
-    /// Returns whether a channel is stored as durable. An unknown channel is not.
-    fn is_durable(&self, channel: &str) -> Result<bool, Error>;
-    /// How many messages all channels have.
-    fn messages(&self) -> Result<u64, Error>;
     /// Calls `each` for every channel, also for the deleted ones.
-    fn channels(&self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
-    /// Writes a consistent copy to a new file while the writer goes on. Refuses a path that exists.
-    fn backup(&self, to: &Path) -> Result<(), Error>;
+    fn channels(&mut self, each: &mut dyn FnMut(Channel<'_>)) -> Result<(), Error>;
 }
 
 /// What a shared database can promise for a new message.

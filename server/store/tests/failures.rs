@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_store::repository::history;
 use hubbub_store::{Database, Durability, Error, Kind, Payload, Range, Record, Sqlite};
 use hubbub_testkit::prerequisite::{self, Tmpfs};
 use std::fs::{self, File};
@@ -29,7 +30,8 @@ fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(
 
 /// The places and numbers of all messages in `ops`.
 fn all(database: &Sqlite) -> Vec<(u64, u64)> {
-    let page = database.reader().unwrap().newest("ops", Range::ALL, usize::MAX, usize::MAX).unwrap();
+    let page =
+        history::newest(&mut *database.reader().unwrap(), "ops", Range::ALL, usize::MAX, usize::MAX).unwrap();
     page.iter().map(|(_, record)| (record.place, record.seq)).collect()
 }
 
@@ -218,7 +220,7 @@ fn damage_in_a_large_file_is_found_by_its_first_reader_and_refused_at_the_next_s
     let length = fs::metadata(&path).unwrap().len();
     flip(&path);
     let database = open(folder.path());
-    let error = database.reader().unwrap().newest("ops", Range::ALL, 10, 1000).unwrap_err();
+    let error = history::newest(&mut *database.reader().unwrap(), "ops", Range::ALL, 10, 1000).unwrap_err();
     assert_eq!(error.kind, Kind::Damaged, "{error}");
     drop(database);
     assert_refused(folder.path(), length);

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_store::repository::channels::{self, Metadata, Topic};
+use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{check, Database, Durability, Keep, Payload, Range, Reader, Record, Sqlite, Transaction};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -213,7 +214,7 @@ impl Model {
             })
             .unwrap();
         for (index, known) in &mut channels {
-            let page = reader.newest(CHANNELS[*index], Range::ALL, usize::MAX, usize::MAX).unwrap();
+            let page = history::newest(reader, CHANNELS[*index], Range::ALL, usize::MAX, usize::MAX).unwrap();
             known.messages = messages(&page);
             let stored = channels::get(reader, CHANNELS[*index]).unwrap();
             known.topic = stored.metadata.topic.map(|topic| topic.text);
@@ -228,15 +229,17 @@ impl Model {
             expected.extend(known.messages.iter().map(|message| (CHANNELS[*channel], message.clone())));
         }
         expected.sort_by_key(|(_, message)| message.place);
-        let (mut found, mut after) = (Vec::new(), 0);
-        loop {
-            let page = reader.replay(after, None, &mut |name| name != CHANNELS[1], 7, 300).unwrap();
+        let (mut found, mut after) = (Vec::new(), Some(0));
+        while after.is_some() {
+            let accept = &|name: &str| name != CHANNELS[1];
+            let page = history::read(
+                reader,
+                &Query { after, position: 0, names: None, accept, most: 7, bytes: 300 },
+            )
+            .unwrap();
             let names = page.iter().map(|(name, _)| *CHANNELS.iter().find(|known| **known == name).unwrap());
             found.extend(names.zip(messages(&page)));
-            after = found.last().map_or(0, |(_, message): &(&str, Message)| message.place);
-            if !page.has_more() {
-                break;
-            }
+            after = page.resume_after();
         }
         assert_eq!(found, expected);
     }
@@ -247,7 +250,7 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
     page.iter()
         .map(|(_, record)| {
             let message = Message::new(record.place, record.seq);
-            assert_eq!(record, message.record());
+            assert_eq!(Record { server: None, ..record }, message.record());
             message
         })
         .collect()

@@ -3,7 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::message_id::MessageId;
-use hubbub_store::{check, Database, Durability, Payload, Range, Reader, Record, Sqlite, SqliteReader};
+use hubbub_store::repository::history;
+use hubbub_store::{check, Database, Durability, Payload, Range, Record, Sqlite, SqliteReader};
 use hubbub_testkit::prerequisite;
 use std::path::Path;
 use std::process::Command;
@@ -111,14 +112,15 @@ fn a_backup_is_whole_and_replaces_nothing() {
     let mut database = filled(folder.path());
     let copies = tempfile::tempdir().unwrap();
     let copy = copies.path().join("hubbub.db");
-    database.reader().unwrap().backup(&copy).unwrap();
-    let error = database.reader().unwrap().backup(&copy).unwrap_err();
+    SqliteReader::open(folder.path()).unwrap().backup(&copy).unwrap();
+    let error = SqliteReader::open(folder.path()).unwrap().backup(&copy).unwrap_err();
     assert!(error.message.contains("exists"), "{error}");
     let mut transaction = database.begin(Durability::Disk, &[]).unwrap();
     hubbub_store::repository::channels::delete(&mut *transaction, "ops").unwrap();
     transaction.commit().unwrap();
 
-    let page = SqliteReader::open(copies.path()).unwrap().newest("ops", Range::ALL, 10, 1000).unwrap();
+    let page = history::newest(&mut SqliteReader::open(copies.path()).unwrap(), "ops", Range::ALL, 10, 1000)
+        .unwrap();
     assert_eq!(page.len(), 2);
     let restored = Sqlite::open(copies.path()).unwrap();
     assert_eq!((restored.server(), restored.last_place()), (database.server(), database.last_place()));

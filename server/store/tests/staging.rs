@@ -4,6 +4,7 @@
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::channels;
+use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{check, Database, Durability, Expiry, Page, Payload, Range, Record, Sqlite, Transaction};
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -42,8 +43,10 @@ fn seqs(page: &Page) -> Vec<u64> {
 fn staged_messages_are_read_restored_deleted_and_expired() {
     let folder = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(folder.path()).unwrap();
-    let reader = database.reader().unwrap();
-    let newest = |channel| seqs(&reader.newest(channel, Range::ALL, 100, 1 << 20).unwrap());
+    let mut reader = database.reader().unwrap();
+    let mut other = database.reader().unwrap();
+    let mut newest =
+        |channel| seqs(&history::newest(&mut *other, channel, Range::ALL, 100, 1 << 20).unwrap());
     commit(&mut database, |transaction| {
         for n in 0..12 {
             let (channel, record) = (["a", "b"][n as usize % 2], record(n, n / 2 + 1));
@@ -60,8 +63,9 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
         [(None, &[1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6][..]), (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6])]
     {
         let (mut found, mut after) = (Vec::new(), Some(0));
-        while let Some(place) = after {
-            let page = reader.replay(place, names, &mut |_| true, 2, 1 << 20).unwrap();
+        while after.is_some() {
+            let query = Query { after, position: 0, names, accept: &|_| true, most: 2, bytes: 1 << 20 };
+            let page = history::read(&mut *reader, &query).unwrap();
             found.extend(seqs(&page));
             after = page.resume_after();
         }
@@ -95,7 +99,9 @@ fn staged_messages_are_trimmed() {
         commit(&mut database, |transaction| {
             save(transaction, "a", record(seq, seq), 20);
         });
-        let stored = database.reader().unwrap().newest("a", Range::ALL, 200, 1 << 20).unwrap().len() as u64;
+        let stored = history::newest(&mut *database.reader().unwrap(), "a", Range::ALL, 200, 1 << 20)
+            .unwrap()
+            .len() as u64;
         assert!((seq.min(20)..=30).contains(&stored), "{stored} of {seq}");
     }
 }
@@ -133,9 +139,11 @@ fn a_trickle_writes_under_two_kilobytes_per_message() {
 
     let each = (written() - before) / MEASURED;
     println!("{each} bytes per message");
-    assert!(database.reader().unwrap().messages().unwrap() <= 200 * KEPT + 20);
+    let merged = database.reader().unwrap().query_one("SELECT sum(messages) FROM channel", &[]).unwrap();
+    assert!(merged.get::<u64>(0).unwrap() <= 200 * KEPT + 20);
     assert!(
-        database.reader().unwrap().newest("z.0", Range::ALL, 1_000, 1 << 20).unwrap().len() as u64
+        history::newest(&mut *database.reader().unwrap(), "z.0", Range::ALL, 1_000, 1 << 20).unwrap().len()
+            as u64
             <= KEPT + 1
     );
     assert!(each < 2_000, "{each} bytes per message");

@@ -4,9 +4,11 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Adds, Database, Durability, Expiry, Payload, Range, Reader, Record};
 use hubbub_tests::{on_every_store, wait, Disk, Encoding};
+use std::cell::Cell;
 
 on_every_store!(
     a_replay_examines_few_channels_per_message,
+    pages_are_full_and_complete_however_messages_are_spread,
     messages_expire_by_their_timestamps,
     the_budget_evicts_from_the_largest_non_durable_channels,
     a_server_retains_by_its_options,
@@ -40,18 +42,19 @@ fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
 }
 
 /// Replays in pages of 20. Returns the sequence numbers, and the number of channel names that were examined.
-fn replay(reader: &dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
-    let (mut seqs, mut examined, mut after) = (Vec::new(), 0, Some(0));
-    while let Some(place) = after {
-        let mut accept = |name: &str| {
-            examined += 1;
-            accept(name)
-        };
-        let page = reader.replay(place, None, &mut accept, 20, 1 << 20).unwrap();
+fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
+    let (mut seqs, examined, mut after) = (Vec::new(), Cell::new(0), Some(0));
+    let accept = &|name: &str| {
+        examined.set(examined.get() + 1);
+        accept(name)
+    };
+    while after.is_some() {
+        let query = Query { after, position: u64::MAX, names: None, accept, most: 20, bytes: 1 << 20 };
+        let page = history::read(reader, &query).unwrap();
         seqs.extend(page.iter().map(|(_, record)| record.seq));
-        after = page.has_more().then(|| page.iter().next_back().unwrap().1.place);
+        after = page.resume_after();
     }
-    (seqs, examined)
+    (seqs, examined.get())
 }
 
 fn a_replay_examines_few_channels_per_message(disk: &Disk) {
@@ -59,19 +62,59 @@ fn a_replay_examines_few_channels_per_message(disk: &Disk) {
     let mut messages: Vec<_> = (0..3_000).map(|seq| (format!("c{}", seq % 1_000), record(seq))).collect();
     messages.push(("c5".into(), Record { server: Some(0), ..record(3_000) }));
     save(&mut *database, &messages);
-    let reader = database.reader().unwrap();
+    let mut reader = database.reader().unwrap();
 
-    let (all, examined) = replay(&*reader, |_| true);
+    let (all, examined) = replay(&mut *reader, |_| true);
     assert_eq!(all, Vec::from_iter(0..3_000));
     assert!(examined < 5 * 3_000, "{examined}");
 
-    let (tenth, examined) = replay(&*reader, |name| name.ends_with('5'));
+    let (tenth, examined) = replay(&mut *reader, |name| name.ends_with('5'));
     assert_eq!(tenth, Vec::from_iter((5..3_000).step_by(10)));
     assert!(examined < 2 * 3_000, "{examined}");
 
-    let (narrow, examined) = replay(&*reader, |name| name == "c5");
+    let (narrow, examined) = replay(&mut *reader, |name| name == "c5");
     assert_eq!(narrow, [5, 1_005, 2_005]);
     assert!(examined < 1_500, "{examined}");
+}
+
+fn pages_are_full_and_complete_however_messages_are_spread(disk: &Disk) {
+    let mut database = disk.open("alpha");
+    // One channel after the other, then all in turn. Three messages share each place, and some are durable.
+    let message = |seq: u64| {
+        let channel = if seq < 600 { seq / 50 } else { seq % 12 };
+        let server = Some((seq % 3) as u16 + u16::from(!seq.is_multiple_of(7)));
+        (format!("c{channel}"), Record { seq, server, ..record(seq / 3) })
+    };
+    let mut messages: Vec<_> = (0..900).map(message).collect();
+    messages.dedup_by_key(|(channel, record)| (channel.clone(), record.place, record.server));
+    save(&mut *database, &messages);
+
+    let (mut reader, all) =
+        (database.reader().unwrap(), (0..12).map(|n| format!("c{n}")).collect::<Vec<_>>());
+    for (count, is_named) in [(1, true), (3, true), (11, true), (1, false), (11, false)] {
+        let names: Vec<&str> = all.iter().rev().take(count).map(String::as_str).collect();
+        let accept = &|name: &str| names.contains(&name);
+        let (mut seqs, mut pages, mut after) = (Vec::new(), 0, Some(0));
+        while let Some(position) = after {
+            let query = Query {
+                after,
+                position,
+                names: is_named.then_some(&names),
+                accept,
+                most: 20,
+                bytes: 1 << 20,
+            };
+            let page = history::read(&mut *reader, &query).unwrap();
+            assert!(page.len() <= 30 && page.iter().is_sorted_by_key(|(_, it)| (it.place, it.server)));
+            seqs.extend(page.iter().map(|(_, record)| record.seq));
+            (pages, after) = (pages + 1, page.resume_after());
+        }
+
+        seqs.sort_unstable();
+        let expected = messages.iter().filter(|(name, _)| accept(name)).map(|(_, record)| record.seq);
+        assert_eq!(seqs, Vec::from_iter(expected), "{names:?}");
+        assert!(!is_named || pages <= seqs.len() / 15 + 1, "{pages} pages for {names:?}");
+    }
 }
 
 fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<u64>) {
@@ -107,7 +150,7 @@ fn messages_expire_by_their_timestamps(disk: &Disk) {
         for is_deleted in [false, true] {
             reader.set_expiry(if is_deleted { Expiry::NEVER } else { expiry });
             for (channel, seqs) in expected {
-                let newest = reader.newest(channel, Range::ALL, 10, 1 << 20).unwrap();
+                let newest = history::newest(&mut *reader, channel, Range::ALL, 10, 1 << 20).unwrap();
                 let (names, accept) = ([channel], |name: &str| name == channel);
                 let [named, matching] = [Some(&names[..]), None].map(|names| {
                     let query = Query {
@@ -131,7 +174,7 @@ fn messages_expire_by_their_timestamps(disk: &Disk) {
             clean(&mut *database, expiry, None);
         }
     }
-    assert_eq!(reader.messages().unwrap(), 8);
+    assert_eq!(disk.sql("SELECT sum(messages) FROM channel"), ["8"]);
 }
 
 fn the_budget_evicts_from_the_largest_non_durable_channels(disk: &Disk) {

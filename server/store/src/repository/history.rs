@@ -1,14 +1,20 @@
-//! Reads the history forwards: durable messages by their position, merged with the others.
+//! Reads the history: forwards, with durable messages by their position merged with the others, and backwards.
+//!
+//! A read first finds the places and sizes of its messages, and then fetches those that fit into the page. Each statement
+//! has one usable index, so that a plan that was made for an empty table is good for a full one.
 
-use super::retention::is_live;
-use crate::page::from_columns;
-use crate::{Error, Expiry, Page, Reader, Record, Sql};
+use crate::page::{is_live, select_messages};
+use crate::{Error, Expiry, Page, Range, Reader, Sql, ToParam};
 use hubbub_shared::message_id::MessageId;
+use std::collections::HashSet;
 
-/// A page scans at most this many times its number of messages.
+/// A page scans the messages of all channels up to this many times its number of messages.
 const SCAN_FACTOR: usize = 4;
-/// Up to this many channels are read by their own index, instead of scanning the messages of all channels.
+/// The durable messages of up to this many channels are found by the index of each, instead of such a scan.
 const MAX_INDEXED: usize = 8;
+/// Channels in one statement, and messages in a page of [`newest`]. They only bound the memory.
+const MAX_CHANNELS: usize = 10_000;
+const MAX_NEWEST: usize = 50_000;
 
 /// Selects messages in ascending order.
 pub struct Query<'a> {
@@ -20,9 +26,9 @@ pub struct Query<'a> {
     pub names: Option<&'a [&'a str]>,
     /// Selects channels by their name.
     pub accept: &'a dyn Fn(&str) -> bool,
-    /// The limit on messages of each of the two kinds.
+    /// The limit on messages. Those that share a place stay together, and may exceed it.
     pub most: usize,
-    /// The limit on their bytes. The first message of each kind may exceed it.
+    /// The limit on their bytes. The first message may exceed it.
     pub bytes: usize,
 }
 
@@ -71,88 +77,299 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
     Ok(found)
 }
 
-/// Returns the first messages of a query, in the order of their ids. Continue at [`Page::resume_after`], even if the page is empty.
-pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
-    let mut durable = Page::default();
-    // Live delivery, which reads only durable messages, does not depend on the retention.
-    let expiry = if query.after.is_some() { reader.expiry() } else { Expiry::NEVER };
-    // Otherwise a later statement could see a commit that an earlier one has missed.
-    reader.snapshot(&mut |sql| read_durable(sql, query, expiry).map(|page| durable = page))?;
-    let Some(after) = query.after else { return Ok(durable) };
-    let others = reader.replay(after, query.names, &mut { query.accept }, query.most, query.bytes)?;
-    Ok(Page::merge(durable, others))
-}
-
-fn read_durable(sql: &mut dyn Sql, query: &Query<'_>, expiry: Expiry) -> Result<Page, Error> {
-    let Query { position, names, accept, most, bytes, .. } = *query;
-    let (limit, scans) = match names.filter(|names| names.len() <= MAX_INDEXED) {
-        Some(names) => {
-            // `server + 0` keeps the planner from choosing the index of positions.
-            let select = "SELECT place, message.bytes, CAST($1 AS TEXT) FROM message
-                WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place > $2 AND server + 0 = 0
-                ORDER BY place LIMIT $3";
-            let scan = |name: &&str| sql.query(select, &[name, &position, &(most + 1)]);
-            (most + 1, names.iter().map(scan).collect::<Result<_, _>>()?)
-        }
-        None => {
-            let select = "SELECT place, message.bytes,
-                    (SELECT name FROM channel WHERE id = message.channel)
-                FROM message WHERE server = 0 AND place > $1 ORDER BY place LIMIT $2";
-            (most * SCAN_FACTOR, vec![sql.query(select, &[&position, &(most * SCAN_FACTOR)])?])
-        }
-    };
-
-    let (mut keys, mut end) = (Vec::new(), None::<u64>);
-    for rows in &scans {
-        for row in rows {
-            if row.get::<Option<&str>>(2)?.is_some_and(accept) {
-                keys.push((row.get::<u64>(0)?, row.get::<usize>(1)?));
-            }
-        }
-        if let Some(last) = rows.last().filter(|_| rows.len() == limit) {
-            end = Some(end.unwrap_or(u64::MAX).min(last.get(0)?));
-        }
+/// Returns the newest messages of a channel: at most `most` of together `bytes`, which the first one may exceed.
+pub fn newest(
+    reader: &mut dyn Reader,
+    channel: &str,
+    range: Range,
+    most: usize,
+    bytes: usize,
+) -> Result<Page, Error> {
+    /// Selects the channel `$1` between the places `$4` and `$5` from both tables.
+    macro_rules! from_both {
+        ($start:expr, $end:expr) => {
+            concat!(
+                from_both!($start, "message WHERE ", $end),
+                " UNION ALL ",
+                from_both!($start, "staged_message AS message WHERE id > $4 AND ", $end)
+            )
+        };
+        ($start:expr, $table:expr, $end:expr) => {
+            concat!(
+                $start,
+                $table,
+                "channel = (SELECT id FROM channel WHERE name = $1) AND place > $4 AND place < $5",
+                $end
+            )
+        };
     }
-    keys.retain(|(position, _)| end.is_none_or(|end| *position <= end));
-    keys.sort_unstable();
+    let (Expiry { now_ms, max_age_ms }, most) = (reader.expiry(), most.min(MAX_NEWEST));
 
-    let mut total = 0;
-    let fitting = keys.iter().take(most).take_while(|(_, size)| {
-        total += size;
-        total <= bytes
-    });
-    let positions: Vec<i64> =
-        keys.iter().take(fitting.count().max(1)).map(|(position, _)| *position as i64).collect();
-    if positions.len() < keys.len() {
-        end = positions.last().map(|position| *position as u64);
-    }
+    let select = from_both!(
+        "SELECT * FROM (SELECT place, message.bytes FROM ",
+        concat!(" AND ", is_live!(), " ORDER BY place DESC LIMIT $6) AS newest")
+    );
+    let rows =
+        reader.query(select, &[&channel, &now_ms, &max_age_ms, &range.after, &range.before, &(most + 1)])?;
+    let mut keys: Vec<(u64, usize)> =
+        rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect::<Result<_, Error>>()?;
+    keys.sort_unstable_by(|a, b| b.cmp(a));
+    let count = fitting(keys.iter().map(|(_, size)| *size), most, bytes);
 
     let mut page = Page::default();
-    if !positions.is_empty() {
-        let select = concat!(
-            "SELECT (SELECT name FROM channel WHERE id = message.channel AND ",
-            is_live!("$2", "$3"),
-            "), place, seq, (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload, headers, reply,
-                payload_bytes
-            FROM message WHERE server = 0 AND place = ANY($1) ORDER BY place"
-        );
-        for row in sql.query(select, &[&positions, &expiry.now_ms, &expiry.max_age_ms])? {
-            let Some(channel) = row.get::<Option<&str>>(0)?.filter(|name| accept(name)) else { continue };
-            let payload = from_columns(row.get(6)?, row.get(7)?, row.get(10)?);
-            let record = Record {
-                place: row.get(1)?,
-                seq: row.get(2)?,
-                origin: row.get(3)?,
-                server: Some(MessageId::DURABLE),
-                at_ms: row.get(4)?,
-                from: row.get(5)?,
-                payload,
-                headers: row.get(8)?,
-                reply: row.get(9)?,
-            };
-            page.append(channel, &record);
+    if count > 0 {
+        let (after, before) = (keys[count - 1].0 - 1, keys[0].0 + 1);
+        let select = from_both!(select_messages!(), "");
+        for row in reader.query(select, &[&channel, &now_ms, &max_age_ms, &after, &before])? {
+            page.push(row)?;
         }
     }
-    page.end_at(end);
+    page.end = keys.get(count).map(|(place, _)| *place);
+    page.finish(count);
     Ok(page)
+}
+
+/// Returns the first messages of a query, in the order of their ids. Continue at [`Page::resume_after`], even if the page is empty.
+///
+/// A page takes one scan of the channel names at most, and none if the query selects some percent of the messages.
+pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
+    // Live delivery, which reads only durable messages, does not depend on the retention.
+    let expiry = if query.after.is_some() { reader.expiry() } else { Expiry::NEVER };
+    let names: Option<HashSet<&str>> = query.names.map(|names| names.iter().copied().collect());
+    let accept =
+        &|name: &str| names.as_ref().map_or_else(|| (query.accept)(name), |names| names.contains(name));
+    let (query, mut page) = (&Query { accept, ..*query }, Page::default());
+    // Otherwise a later statement could see a commit that an earlier one has missed.
+    reader.snapshot(&mut |sql| {
+        let mut search = Search { sql, query, keys: Vec::new(), end: None };
+        search.durable()?;
+        if let Some(after) = query.after {
+            search.write_behind(after)?;
+        }
+        page = search.fetch(expiry)?;
+        Ok(())
+    })?;
+    Ok(page)
+}
+
+/// Returns how many messages of these sizes fit into a page. The first one may exceed `bytes`.
+fn fitting(sizes: impl Iterator<Item = usize>, most: usize, bytes: usize) -> usize {
+    let mut total = 0;
+    let fits = |(index, size): &(usize, usize)| {
+        total += size;
+        total <= bytes || *index == 0
+    };
+    sizes.take(most).enumerate().take_while(fits).count()
+}
+
+/// The index or table in which a message is found by its place.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Durable,
+    WriteBehind,
+    Staged,
+}
+
+/// Selects the keys of the first `$3` messages after the place `$1`, up to `$2`.
+macro_rules! select_keys {
+    ($from_where:literal) => {
+        concat!(
+            "SELECT place, message.bytes, (SELECT name FROM channel WHERE id = message.channel) FROM ",
+            $from_where,
+            " AND place > $1 AND place <= $2 ORDER BY place LIMIT $3"
+        )
+    };
+}
+
+/// The search for one page of [`read`].
+struct Search<'a> {
+    sql: &'a mut dyn Sql,
+    query: &'a Query<'a>,
+    /// The places and sizes of the messages found so far.
+    keys: Vec<(u64, usize, Source)>,
+    /// The last place that all scans so far cover, if one has stopped early.
+    end: Option<u64>,
+}
+
+impl Search<'_> {
+    fn durable(&mut self) -> Result<(), Error> {
+        let Query { position, names, .. } = *self.query;
+        let Some(names) = names.filter(|names| names.len() <= MAX_INDEXED) else {
+            let end =
+                self.scan_all(Source::Durable, select_keys!("message WHERE server = 0"), position, &[])?;
+            self.stop_at(end);
+            return Ok(());
+        };
+
+        // `server + 0` keeps the planner from choosing the index of places.
+        let select = select_keys!(
+            "message WHERE channel = (SELECT id FROM channel WHERE name = $4) AND server + 0 = 0"
+        );
+        for name in names {
+            let end = self.scan(Source::Durable, select, position, &[name])?;
+            self.stop_at(end);
+        }
+        Ok(())
+    }
+
+    fn write_behind(&mut self, after: u64) -> Result<(), Error> {
+        let names =
+            self.query.names.map(|names| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>());
+        if let Some(names) = &names {
+            let select = "SELECT id FROM channel WHERE name = ANY($1) AND write_behind_place > $2";
+            let ids = self.sql.query(select, &[names, &after])?;
+            self.scan_channels(after, &ids.iter().map(|row| row.get(0)).collect::<Result<Vec<_>, _>>()?)?;
+        } else {
+            let known = self.keys.len();
+            let end =
+                self.scan_all(Source::WriteBehind, select_keys!("message WHERE server <> 0"), after, &[])?;
+            if end.is_none() || self.keys.len() - known > SCAN_FACTOR + self.query.most / 16 {
+                self.stop_at(end);
+            } else {
+                self.keys.truncate(known);
+                let ids = self.accepted_channels(after)?;
+                self.scan_channels(after, &ids)?;
+            }
+        }
+
+        let select = select_keys!(
+            "staged_message AS message WHERE id > $1 AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
+        );
+        let end =
+            self.scan_all(Source::Staged, select, after, &[&names.is_none(), &names.unwrap_or_default()])?;
+        self.stop_at(end);
+        Ok(())
+    }
+
+    /// Returns the ids of the query's channels that have write-behind messages after a place.
+    fn accepted_channels(&mut self, after: u64) -> Result<Vec<i64>, Error> {
+        let select =
+            "SELECT id, name FROM channel WHERE id > $1 AND write_behind_place > $2 AND name IS NOT NULL
+            ORDER BY id LIMIT $3";
+        let (mut ids, mut last) = (Vec::new(), 0_i64);
+        loop {
+            let rows = self.sql.query(select, &[&last, &after, &MAX_CHANNELS])?;
+            for row in &rows {
+                last = row.get(0)?;
+                if (self.query.accept)(row.get(1)?) {
+                    ids.push(last);
+                }
+            }
+            if rows.len() < MAX_CHANNELS {
+                return Ok(ids);
+            }
+        }
+    }
+
+    /// Finds write-behind messages by the index of each channel.
+    fn scan_channels(&mut self, after: u64, ids: &[i64]) -> Result<(), Error> {
+        // First bound the range, so that about one page is sorted. If k channels have their nth message up to a place, and
+        // k·n fills a page, the page ends there at the latest. Only those k can have more than n: repeat with a greater n.
+        let nth =
+            "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
+                AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
+            FROM channel WHERE id = ANY($1)";
+        let limit = self.query.most + 1;
+        let (mut busiest, mut n) = (ids.to_vec(), limit.div_ceil(ids.len().max(1)));
+        while !busiest.is_empty() && n < limit * SCAN_FACTOR {
+            let mut places: Vec<(u64, i64)> = Vec::new();
+            for chunk in busiest.chunks(MAX_CHANNELS) {
+                for row in self.sql.query(nth, &[&chunk, &after, &(n - 1)])? {
+                    places.extend(row.get::<Option<u64>>(1)?.zip(Some(row.get(0)?)));
+                }
+            }
+            places.sort_unstable();
+
+            let k = limit.div_ceil(n);
+            self.stop_at(places.get(k - 1).map(|(place, _)| *place));
+            busiest = places.iter().take(k).map(|(_, id)| *id).collect();
+            n *= SCAN_FACTOR;
+        }
+
+        let select = select_keys!("message WHERE channel = ANY($4) AND server + 0 <> 0");
+        for chunk in ids.chunks(MAX_CHANNELS) {
+            let end = self.scan(Source::WriteBehind, select, after, &[&chunk])?;
+            self.stop_at(end);
+        }
+        Ok(())
+    }
+
+    /// Repeats [`Search::scan`] until it has found a page, but at most [`SCAN_FACTOR`] times.
+    fn scan_all(
+        &mut self,
+        source: Source,
+        select: &'static str,
+        mut after: u64,
+        params: &[&dyn ToParam],
+    ) -> Result<Option<u64>, Error> {
+        let enough = self.keys.len() + self.query.most;
+        for _ in 0..SCAN_FACTOR {
+            let Some(last) = self.scan(source, select, after, params)? else { return Ok(None) };
+            after = last;
+            if self.keys.len() > enough {
+                break;
+            }
+        }
+        Ok(Some(after))
+    }
+
+    /// Runs a statement of [`select_keys`] with its further `params`. Returns the last place if there may be later messages.
+    fn scan(
+        &mut self,
+        source: Source,
+        select: &'static str,
+        after: u64,
+        params: &[&dyn ToParam],
+    ) -> Result<Option<u64>, Error> {
+        let (until, limit) = (self.end.unwrap_or(u64::MAX), self.query.most + 1);
+        let rows = self.sql.query(select, &[&[&after as &dyn ToParam, &until, &limit], params].concat())?;
+        for (count, row) in (1..).zip(&rows) {
+            if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
+                self.keys.push((row.get(0)?, row.get(1)?, source));
+            } else if count == limit {
+                // The limit may have cut off an accepted message with the same place.
+                self.keys.push((row.get(0)?, 0, source));
+            }
+        }
+        rows.get(limit - 1).map(|row| row.get(0)).transpose()
+    }
+
+    fn stop_at(&mut self, end: Option<u64>) {
+        self.end = self.end.into_iter().chain(end).min();
+    }
+
+    /// Reads the messages at the first places that were found.
+    fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
+        let Query { accept, most, bytes, .. } = *self.query;
+        self.keys.sort_unstable();
+        let count = fitting(self.keys.iter().map(|(_, size, _)| *size), most.max(1), bytes);
+        if count < self.keys.len() {
+            self.stop_at(Some(self.keys[count - 1].0));
+        }
+
+        let mut page = Page::default();
+        for (source, select) in [
+            (Source::Durable, concat!(select_messages!(), "message WHERE server = 0 AND place = ANY($1)")),
+            (
+                Source::WriteBehind,
+                concat!(select_messages!(), "message WHERE server <> 0 AND place = ANY($1)"),
+            ),
+            (Source::Staged, concat!(select_messages!(), "staged_message AS message WHERE place = ANY($1)")),
+        ] {
+            let keys =
+                self.keys.iter().filter(|key| key.2 == source && self.end.is_none_or(|end| key.0 <= end));
+            let places: Vec<i64> = keys.map(|key| key.0 as i64).collect();
+            if places.is_empty() {
+                continue;
+            }
+            for row in self.sql.query(select, &[&places, &now_ms, &max_age_ms])? {
+                if row.get::<Option<&str>>(0)?.is_some_and(accept) {
+                    page.push(row)?;
+                }
+            }
+        }
+        page.end = self.end;
+        page.finish(usize::MAX);
+        Ok(page)
+    }
 }

@@ -36,20 +36,6 @@ impl Expiry {
     pub const NEVER: Expiry = Expiry { now_ms: 0, max_age_ms: i64::MAX };
 }
 
-/// The SQL condition that a message of the table `channel` has not expired, given the parameters for an [`Expiry`].
-macro_rules! is_live {
-    ($now_ms:literal, $max_age_ms:literal) => {
-        concat!(
-            "coalesce(at_ms >= ",
-            $now_ms,
-            " - CASE WHEN kept THEN keep_ms ELSE ",
-            $max_age_ms,
-            " END, true)"
-        )
-    };
-}
-pub(crate) use is_live;
-
 /// The deletions that one server has planned.
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {

@@ -4,7 +4,7 @@ use super::space::Purpose;
 use super::transaction::BYTES;
 use super::{Sqlite, SqliteReader};
 use crate::migrations::TABLES;
-use crate::{Durability, Error, Kind, Reader, Sql, Transaction};
+use crate::{Durability, Error, Kind, Sql, Transaction};
 use std::fs;
 use std::path::Path;
 

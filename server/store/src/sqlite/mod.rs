@@ -8,7 +8,6 @@ mod files;
 mod lock;
 mod merge;
 mod reader;
-mod replay;
 mod schema;
 mod space;
 mod staging;
