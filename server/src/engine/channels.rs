@@ -78,7 +78,7 @@ impl ChannelSync {
         let dry_run = plan.clone();
         engine.store.query(tenant, move |sql| dry_run(sql)).await??;
 
-        let transaction = engine.store.transact_channel(name.clone(), move |sql| {
+        let transaction = engine.store.transact_channels(vec![name.clone()], move |sql| {
             // Staged messages count as use.
             sql.flush_channel(&name)?;
             let planned = plan(sql)?;

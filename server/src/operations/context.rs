@@ -366,7 +366,8 @@ pub fn ask(
     let is_for_database = to.servers.is_empty() && asker.server.hub.channels.tail.origin().is_some();
     let within =
         if is_for_database { DISK_DEADLINE } else { question.deadline(asker.server.cluster.peer_timeout) };
-    reply_later(asker, &text, to, within, finish)
+    send_question(asker, &text, to, within, |answers| finish(answers).map(Finished::Reply))?;
+    Ok(Outcome::Later)
 }
 
 /// Like [`ask`], for a command that may have more to do: `finish` receives what `collect` makes of the answers that
@@ -388,27 +389,6 @@ pub fn ask_then<T: Send + 'static>(
         Ok(Finished::GoesOn)
     })?;
     Ok(resume(move || output.lock().take(), finish))
-}
-
-/// Asks this server's disk alone, and builds the reply from its answer. Call it only if there is a database.
-pub fn ask_disk(
-    asker: Asker<'_>,
-    look_up: LookUp,
-    finish: impl FnOnce(Answers<'_>) -> Result<Reply> + Send + 'static,
-) -> Result<Outcome> {
-    let to = Asked { look_up: Some(look_up), ..Asked::default() };
-    reply_later(asker, "null", to, DISK_DEADLINE, finish)
-}
-
-fn reply_later(
-    asker: Asker<'_>,
-    question: &str,
-    to: Asked,
-    within: Duration,
-    finish: impl FnOnce(Answers<'_>) -> Result<Reply> + Send + 'static,
-) -> Result<Outcome> {
-    send_question(asker, question, to, within, |answers| finish(answers).map(Finished::Reply))?;
-    Ok(Outcome::Later)
 }
 
 fn send_question(

@@ -2,11 +2,12 @@
 //! earlier time (`import`). `hubbub history --export` and `hubbub import` use them.
 
 use super::channels::since;
-use super::context::{ask, ask_disk, in_parts, later, no_such_channel, Asker, Call, Outcome, Result};
+use super::context::{ask, in_parts, later, no_such_channel, Asker, Call, Outcome, Result};
 use super::metadata::ChannelUpdate;
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
-use crate::services::{Asked, Import, LookUp, Page};
+use crate::services::{Asked, LookUp, Page};
+use crate::store;
 use futures::future::try_join_all;
 use hubbub_hub::check_size;
 use hubbub_hub::{is_servers_own, Since, Stamp};
@@ -73,10 +74,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     let messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
         Refusal::bad_argument(format!("messages must be an array of messages as history has them: {error}"))
     })?;
-    if server.services.archive.get().is_none() {
-        let message = "this server has no database, so it cannot keep messages of an earlier time";
-        return Err(Refusal::new(Code::Storage, message));
-    }
+    let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
     batch.worked(raw.len());
     let latest = MessageId::place_at(server.hub.channels.history.clock_ms(batch.now.unix_ms) + 1);
     messages.iter().try_for_each(|message| check(message, latest))?;
@@ -91,27 +89,13 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
         |name: &String| server.update_channel(Some(caller), name, ChannelUpdate::default(), batch.now);
     let new = channels.iter().filter(|name| !server.hub.channels.metadata.is_permanent(name));
     let created = try_join_all(new.map(create).collect::<Result<Vec<_>>>()?);
-    later(Asker { server, caller, id: command.id, batch }, created, |asker, created| {
-        created?;
-        store_messages(asker, channels, messages)
-    })
-}
-
-fn store_messages(
-    asker: Asker<'_>,
-    mut channels: BTreeSet<String>,
-    messages: Vec<Message>,
-) -> Result<Outcome> {
-    let hub = &asker.server.hub;
-    channels.retain(|name| hub.channels.retention(name).is_none());
-    let keep = hub.channels.history.keep;
-    let import = Import { messages, recent: channels, most: (keep.messages as u64, keep.bytes as u64) };
-    ask_disk(asker, LookUp::Import(import), |from| match from.answers.into_iter().next() {
-        Some(Ok(added)) => Ok(Reply::Import(ImportReply { added: added.parse().unwrap_or_default() })),
-        Some(Err(refusal)) => Err(refusal),
-        None => {
-            Err(Refusal::new(Code::Storage, "the disk of this server does not answer; import them again"))
-        }
+    let added = async move {
+        created.await?;
+        let names = channels.iter().cloned().collect();
+        engine.store.transact_channels(names, move |sql| store::import(sql, &channels, &messages, &hub)).await
+    };
+    later(Asker { server, caller, id: command.id, batch }, added, |_, added| {
+        Ok(Outcome::Reply(Reply::Import(ImportReply { added: added? })))
     })
 }
 
@@ -133,7 +117,7 @@ fn check(message: &Message, latest: u64) -> Result<()> {
     if message.headers.as_ref().is_some_and(|headers| headers.len() > MAX_HEADERS) {
         return Err(Refusal::new(Code::TooMany, format!("a message may have at most {MAX_HEADERS} headers")));
     }
-    match Import::time_and_place(message) {
+    match store::time_and_place(message) {
         None => wrong("the time", &message.at),
         // The ids of new messages would have to be later still.
         Some((_, place)) if place >= latest => wrong("the time, which is in the future,", &message.at),

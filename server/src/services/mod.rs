@@ -11,7 +11,7 @@ mod service;
 
 pub use pending::{Answers, Finished, ReplyTo};
 pub use remote::{
-    message_bytes, Archive, Asked, Import, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
+    message_bytes, Archive, Asked, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
     RetentionWindow, ASK_SERVER,
 };
 

@@ -68,7 +68,7 @@ pub struct NewQuestion<'a> {
     pub finish: Finish,
 }
 
-/// What this server's disk is asked: mostly to look up messages.
+/// A query for stored messages.
 #[derive(Debug, Clone)]
 pub enum LookUp {
     /// The last messages of a channel since some point, at most `limit`. The answer is a [`HistoryReply`], or null if
@@ -96,8 +96,6 @@ pub enum LookUp {
         /// Whether to fill in [`Page::evicted`].
         finds_evicted: bool,
     },
-    /// Add messages of an earlier time. The answer is how many were new.
-    Import(Import),
 }
 
 /// The retention of a non-durable channel, which covers its messages in memory and in the database together.
@@ -128,26 +126,6 @@ impl RetentionWindow {
             })
             .map(|(id, _)| id)
             .collect()
-    }
-}
-
-/// Messages of an earlier time.
-#[derive(Debug, Clone)]
-pub struct Import {
-    /// The messages.
-    pub messages: Vec<Message>,
-    /// Those of their channels that remember only the last messages.
-    pub recent: BTreeSet<String>,
-    /// How many these remember, and of how many bytes.
-    pub most: (u64, u64),
-}
-
-impl Import {
-    /// When a message was accepted, in milliseconds since 1970, and the place of its id. A message without an id gets the
-    /// first place of its time. `None` if the time is wrong.
-    pub fn time_and_place(message: &Message) -> Option<(i64, u64)> {
-        let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
-        Some((at_ms, message.id.map_or(MessageId::place_at(at_ms), |id| id.place)))
     }
 }
 

@@ -1,17 +1,16 @@
-//! Answers the questions of [`crate::services`] to the disk: looks up messages, on the reader's thread, and imports
-//! messages, on the writer's.
+//! Converts between stored messages and those that clients see: looks them up for [`crate::services`], and imports them.
 
-use super::{Job, Store, Then};
-use crate::services::{Archive, Import, LookUp, Page, Services};
-use hubbub_hub::{is_servers_own, Batch, Hub, Since, Stamp};
+use super::{Store, Then};
+use crate::services::{Archive, LookUp, Page, Services};
+use hubbub_hub::{is_servers_own, Hub, Since, Stamp};
 use hubbub_shared::encoding::{json, MessageRef, Payload};
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
-use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::{Adds, Error, Range, Reader, Record, Transaction};
+use hubbub_store::repository::{channels, retention};
+use hubbub_store::{Error, Range, Reader, Record, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -34,9 +33,6 @@ pub struct OnDisk {
 impl Archive for OnDisk {
     fn look_up(&self, question: u64, tenant: u64, what: LookUp) {
         let (services, server) = (self.services.clone(), self.server);
-        if let LookUp::Import(new) = what {
-            return self.store.write(Box::new(Change { new, question, services, server, added: 0 }));
-        }
         self.store.read_for(tenant, move |reader| -> Then {
             if !services.awaits_archive(question) {
                 return Box::new(|_, _| {});
@@ -53,43 +49,30 @@ impl Archive for OnDisk {
     }
 }
 
-/// Adds messages of an earlier time.
-struct Change {
-    new: Import,
-    question: u64,
-    services: Arc<Services>,
-    server: u16,
-    added: usize,
+/// Returns when a message was accepted, in milliseconds since the Unix epoch, and the place of its id. A message without an id
+/// gets the first place of its time. `None` if the time is invalid.
+pub fn time_and_place(message: &Message) -> Option<(i64, u64)> {
+    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
+    Some((at_ms, message.id.map_or(MessageId::place_at(at_ms), |id| id.place)))
 }
 
-impl Job for Change {
-    fn bytes(&self) -> usize {
-        self.new.messages.iter().map(|message| message.data.get().len()).sum()
-    }
+/// Adds messages of an earlier time to `channels`, and returns how many were new.
+pub fn import(
+    transaction: &mut dyn Transaction,
+    channels: &BTreeSet<String>,
+    messages: &[Message],
+    hub: &Hub,
+) -> Result<u64, Error> {
+    let (keep, server) = (hub.channels.history.keep, hub.channels.history.id(0).server);
+    let limits = |channel: &str| {
+        hub.channels.retention(channel).is_none().then_some((keep.messages as u64, keep.bytes as u64))
+    };
+    channels.iter().try_for_each(|channel| transaction.flush_channel(channel))?;
 
-    fn adds(&self) -> Vec<Adds> {
-        let channels: BTreeSet<&str> =
-            self.new.messages.iter().map(|message| message.channel.as_str()).collect();
-        channels.into_iter().map(|channel| Adds { channel: channel.to_owned(), keys: Vec::new() }).collect()
-    }
-
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        self.added = import(&self.new, self.server, transaction, hub)?;
-        Ok(())
-    }
-
-    fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch) {
-        let answer = result.map(|()| self.added.to_string());
-        self.services.archive_answers(hub, self.question, answer, batch);
-    }
-}
-
-/// Adds messages of an earlier time, and returns how many were new.
-fn import(new: &Import, server: u16, transaction: &mut dyn Transaction, hub: &Hub) -> Result<usize, Error> {
     let mut added = 0;
-    for message in &new.messages {
+    for message in messages {
         // Checked before.
-        let Some((at_ms, place)) = Import::time_and_place(message) else { continue };
+        let Some((at_ms, place)) = time_and_place(message) else { continue };
         if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
             continue;
         }
@@ -99,18 +82,20 @@ fn import(new: &Import, server: u16, transaction: &mut dyn Transaction, hub: &Hu
             place,
             seq: message.seq,
             origin: &message.origin,
-            server: message.id.map(|id| id.server).filter(|number| *number != server),
+            server: Some(message.id.map_or(server, |id| id.server)),
             at_ms,
             from: &message.from,
             payload: text.as_deref().map_or(Payload::Json(message.data.get()), Payload::Text),
             headers: headers.as_deref(),
             reply: message.reply.as_deref(),
         };
-        let most = new.recent.contains(&message.channel).then_some(new.most);
-        added += usize::from(transaction.import(&message.channel, &record, most)?);
+        added += u64::from(history::import(transaction, &message.channel, record, limits(&message.channel))?);
     }
-    let (messages, bytes) = new.most;
-    new.recent.iter().try_for_each(|channel| transaction.trim(channel, messages, bytes))?;
+    for channel in channels {
+        if let Some(limits) = limits(channel) {
+            retention::trim(transaction, channel, limits)?;
+        }
+    }
     Ok(added)
 }
 
@@ -182,8 +167,6 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
             let evicted = if *finds_evicted { history::evictions(reader, &query)? } else { Vec::new() };
             serde_json::to_string(&Page { messages, until, is_known: false, head, evicted })
         }
-        // This is written.
-        LookUp::Import(_) => return Ok("null".to_owned()),
     };
     Ok(json.unwrap_or_else(|_| "null".to_owned()))
 }

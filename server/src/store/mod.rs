@@ -12,7 +12,7 @@ mod saver;
 mod transact;
 
 pub use acl::has_acl;
-pub use archive::{message, OnDisk};
+pub use archive::{import, message, time_and_place, OnDisk};
 pub use policy::{as_keep, as_retention, RetentionPolicy};
 pub use saver::as_stored;
 

@@ -6,7 +6,7 @@
 use super::Then;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
-use hubbub_store::repository::history;
+use hubbub_store::repository::{history, retention};
 use hubbub_store::{Adds, Database, Durability, Error, Expiry, Kind, Record, Transaction};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -326,7 +326,7 @@ fn save(
     if channel.is_durable() {
         return Ok(());
     }
-    transaction.trim(name, limits.0, limits.1)
+    retention::trim(transaction, name, limits)
 }
 
 /// A message, as the database has it.

@@ -21,20 +21,20 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, None, work, |_| false)
+        self.submit(Durability::Disk, Vec::new(), work, |_| false)
     }
 
-    /// Like [`Store::transact`], with a channel locked from the start of the transaction.
-    pub fn transact_channel<T, W>(
+    /// Like [`Store::transact`], with channels locked from the start of the transaction.
+    pub fn transact_channels<T, W>(
         &self,
-        channel: String,
+        channels: Vec<String>,
         work: W,
     ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, Some(channel), work, |_| false)
+        self.submit(Durability::Disk, channels, work, |_| false)
     }
 
     /// Like [`Store::transact`], for a change to access control. `writes_acl` is [`Job::writes_acl`] for its result.
@@ -47,7 +47,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Disk, None, work, writes_acl)
+        self.submit(Durability::Disk, Vec::new(), work, writes_acl)
     }
 
     /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
@@ -56,7 +56,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Soon, None, work, |_| false)
+        self.submit(Durability::Soon, Vec::new(), work, |_| false)
     }
 
     /// Runs `work` on the reader thread, which serves tenants round-robin. It sees every transaction that has completed.
@@ -91,7 +91,7 @@ impl Store {
     fn submit<T, W>(
         &self,
         durability: Durability,
-        channel: Option<String>,
+        channels: Vec<String>,
         work: W,
         writes_acl: fn(&T) -> bool,
     ) -> impl Future<Output = Result<T, Refusal>> + Send + 'static
@@ -100,7 +100,7 @@ impl Store {
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        self.write(Box::new(Transact { work, durability, channel, writes_acl, output: None, sender }));
+        self.write(Box::new(Transact { work, durability, channels, writes_acl, output: None, sender }));
         received(receiver)
     }
 }
@@ -114,7 +114,7 @@ async fn received<T>(receiver: oneshot::Receiver<Result<T, Refusal>>) -> Result<
 struct Transact<T, W> {
     work: W,
     durability: Durability,
-    channel: Option<String>,
+    channels: Vec<String>,
     writes_acl: fn(&T) -> bool,
     output: Option<T>,
     sender: oneshot::Sender<Result<T, Refusal>>,
@@ -126,7 +126,7 @@ impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> Job for
     }
 
     fn adds(&self) -> Vec<Adds> {
-        self.channel.iter().map(|channel| Adds { channel: channel.clone(), keys: Vec::new() }).collect()
+        self.channels.iter().map(|channel| Adds { channel: channel.clone(), keys: Vec::new() }).collect()
     }
 
     fn durability(&self) -> Durability {

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::retention;
 use hubbub_store::{Database, Durability, Payload, Range, Record, Sqlite};
 use std::time::{Duration, Instant};
 
@@ -65,7 +66,7 @@ impl Publisher {
                 let record = Self::record(&mut self.place, self.seq + seq, &self.payload);
                 transaction.save(name, &record).unwrap();
             }
-            transaction.trim(name, 100, 256 << 10).unwrap();
+            retention::trim(&mut *transaction, name, (100, 256 << 10)).unwrap();
         }
         self.seq += new;
         transaction.commit().unwrap();

@@ -113,6 +113,10 @@ pub struct ChannelState {
     pub is_durable: bool,
     /// The metadata version of its last deletion, or 0.
     pub deleted_version: i64,
+    /// The number of its stored messages.
+    pub messages: u64,
+    /// Their size, as [`Record::bytes`] counts it.
+    pub bytes: u64,
 }
 
 /// How long a channel keeps its messages. [`Database::clean`] deletes what is beyond.

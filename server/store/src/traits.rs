@@ -91,8 +91,9 @@ pub trait Transaction: Sql {
     fn continue_after(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
     /// Adds a message to a recent channel. It has its number already. Does nothing if the place is there.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
-    /// Does what [`Transaction::save`] for each of a channel's latest messages, [`Transaction::count`] and [`Transaction::trim`]
-    /// with `limits` do, if the database has a way to write less for so few. Returns false if it has not added them.
+    /// Does what [`Transaction::save`] for each of a channel's latest messages, [`Transaction::count`] and
+    /// [`crate::repository::retention::trim`] with `limits` do, if the database has a way to write less for so few. Returns false
+    /// if it has not added them.
     fn stage(
         &mut self,
         _channel: &str,
@@ -102,14 +103,6 @@ pub trait Transaction: Sql {
     ) -> Result<bool, Error> {
         Ok(false)
     }
-    /// Adds a message of an earlier time, such as from an export. If another one has its place, it gets the next free
-    /// one. Leaves out what is older than a recent channel remembers: `most` messages of together so many bytes.
-    /// Returns whether it was added.
-    fn import(&mut self, channel: &str, record: &Record<'_>, most: Option<(u64, u64)>)
-        -> Result<bool, Error>;
-    /// Deletes the oldest messages of a recent channel until it has at most `messages` of together `bytes`. Waits until
-    /// it has a quarter more: to delete many at once changes half as many pages of the file.
-    fn trim(&mut self, channel: &str, messages: u64, bytes: u64) -> Result<(), Error>;
     /// Records the last number of a recent channel, and how many messages were ever published to it: most may never be
     /// saved.
     fn count(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error>;

@@ -4,6 +4,7 @@
 
 use hubbub_store::repository::channels::{self, Metadata, Topic};
 use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::retention;
 use hubbub_store::{check, Database, Durability, Keep, Payload, Range, Reader, Record, Sqlite, Transaction};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -150,7 +151,7 @@ impl Model {
                 transaction.count(CHANNELS[channel], known.last_seq, known.published, 0).unwrap();
             }
             Step::Trim { channel, messages, bytes } => {
-                transaction.trim(CHANNELS[channel], messages, bytes).unwrap();
+                retention::trim(transaction, CHANNELS[channel], (messages, bytes)).unwrap();
                 let Some(known) = self.channels.get_mut(&channel) else { return };
                 let is_near = |count: u64, limit: u64| count <= limit + limit / 4;
                 if known.keep.is_some()

@@ -5,6 +5,7 @@
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::retention;
 use hubbub_store::{check, Database, Durability, Expiry, Page, Payload, Range, Record, Sqlite, Transaction};
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -30,7 +31,7 @@ fn save(transaction: &mut dyn Transaction, channel: &str, record: Record<'_>, ma
     if !is_staged {
         transaction.count(channel, record.seq, record.seq, NOW_MS).unwrap();
         transaction.save(channel, &record).unwrap();
-        transaction.trim(channel, max_messages, 4 << 20).unwrap();
+        retention::trim(transaction, channel, (max_messages, 4 << 20)).unwrap();
     }
     is_staged
 }

@@ -89,5 +89,5 @@ fn what_cannot_be_imported_is_refused_with_its_lines(disk: &Disk) {
     let nowhere = hub::builder().args(["--store=memory", "--cluster-secret=0123456789abcdef"]).start();
     std::fs::write(&file, good).unwrap();
     let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), nowhere.data_dir().as_os_str()];
-    assert!(hubbub(&nowhere, args).failed(1).contains("no database"));
+    assert!(hubbub(&nowhere, args).failed(1).contains("needs a database"));
 }

@@ -7,7 +7,6 @@
 //! tables, -2 for deleting old messages, and -3 for publishing what comes from applications.
 
 mod address;
-mod clean;
 mod columns;
 mod connection;
 mod dialect;
@@ -26,6 +25,9 @@ use reader::PostgresReader;
 use std::collections::HashMap;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
+
+/// So many times more rows are deleted at a time than in SQLite: PostgreSQL only marks them. A guess.
+const CHEAPER: usize = 10;
 
 /// The database as one server writes to it.
 pub struct Postgres {
@@ -160,7 +162,17 @@ impl Database for Postgres {
         // After an error, the plan is dropped.
         let (server, mut cleaner) = (self.server, std::mem::take(&mut self.cleaner));
         cleaner.sweep = budget.or(cleaner.sweep);
-        let has_more = clean::clean(&mut self.session()?.connection, server, &mut cleaner, expiry, most)?;
+        let connection = &mut self.session()?.connection;
+        let mut clean = || {
+            connection.script("BEGIN; SET LOCAL synchronous_commit = off")?;
+            connection.execute("UPDATE hubbub.server SET seen = now() WHERE number = $1", &[&server])?;
+            // It never waits for another server's cleaning.
+            let is_locked: bool = connection.one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get(0);
+            Ok(is_locked && cleaner.clean(connection, expiry, most.saturating_mul(CHEAPER))?)
+        };
+        let cleaned: Result<bool, Error> = clean();
+        let ended = connection.script(if cleaned.is_ok() { "COMMIT" } else { "ROLLBACK" });
+        let has_more = cleaned.and_then(|has_more| ended.map(|()| has_more))?;
         self.cleaner = cleaner;
         Ok(has_more)
     }

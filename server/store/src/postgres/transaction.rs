@@ -1,7 +1,6 @@
 //! One transaction in PostgreSQL. Beginning it locks the channels and reads what is needed of them. Until the commit, everything
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
-use super::clean::TRIM;
 use super::columns::{Counts, Keys, Messages, Wanted};
 use super::connection::{Connection, Values};
 use super::Session;
@@ -321,54 +320,6 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn import(
-        &mut self,
-        channel: &str,
-        record: &Record<'_>,
-        most: Option<(u64, u64)>,
-    ) -> Result<bool, Error> {
-        let (server, mut record) = (record.server.map_or(self.server, i32::from), *record);
-        let known = self.channel(channel)?.clone();
-        if record.place as i64 > known.last_place {
-            return self.save(channel, &record).map(|()| true);
-        }
-        let is_full = |(messages, bytes): (u64, u64)| {
-            known.messages as u64 >= messages || known.bytes as u64 + record.bytes() > bytes
-        };
-        let select = "SELECT coalesce(min(place), 0) > $2 FROM hubbub.message WHERE channel = $1";
-        let key = |place: u64| -> Values { vec![Box::new(known.id), Box::new(place as i64)] };
-        if most.is_some_and(is_full) && self.now(select, key(record.place))?.iter().any(|row| row.get(0)) {
-            return Ok(false);
-        }
-        loop {
-            let select =
-                "SELECT seq = $4 AND name = $5 FROM hubbub.message JOIN hubbub.origin ON origin.id = origin
-                WHERE channel = $1 AND place = $2 AND server = $3";
-            let mut values = key(record.place);
-            values.extend::<Values>(vec![
-                Box::new(server),
-                Box::new(record.seq as i64),
-                Box::new(record.origin.to_owned()),
-            ]);
-            match self.now(select, values)?.first().map(|row| row.get(0)) {
-                Some(true) => return Ok(false),
-                Some(false) => record.place += 1,
-                None => return self.save(channel, &record).map(|()| true),
-            }
-        }
-    }
-
-    fn trim(&mut self, channel: &str, messages: u64, bytes: u64) -> Result<(), Error> {
-        let (messages, bytes) = (messages as i64, bytes as i64);
-        let known = self.channel(channel)?;
-        // This server may not have heard yet that the channel is kept.
-        if !known.is_kept && (known.messages > messages + messages / 4 || known.bytes > bytes + bytes / 4) {
-            let id = known.id;
-            self.later.push((TRIM, vec![Box::new(id), Box::new(messages), Box::new(bytes)]));
-        }
-        Ok(())
-    }
-
     fn count(&mut self, channel: &str, last_seq: u64, published: u64, _: i64) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         self.new.counts.push(id, self.server, last_seq as i64, published as i64);
@@ -377,7 +328,12 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
         let known = self.channel(name)?;
-        Ok(ChannelState { is_durable: known.is_kept, deleted_version: known.deleted_version })
+        Ok(ChannelState {
+            is_durable: known.is_kept,
+            deleted_version: known.deleted_version,
+            messages: known.messages as u64,
+            bytes: known.bytes as u64,
+        })
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {

@@ -4,7 +4,7 @@
 //! has one usable index, so that a plan that was made for an empty table is good for a full one.
 
 use crate::page::{is_live, select_messages};
-use crate::{Error, Expiry, Page, Range, Reader, Sql, ToParam};
+use crate::{Error, Expiry, Page, Range, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use std::collections::HashSet;
 
@@ -35,6 +35,39 @@ pub struct Query<'a> {
 /// Returns the position of the last committed durable message. All that are committed later have greater ones.
 pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
     sql.query_opt("SELECT position FROM durable_position", &[])?.map_or(Ok(0), |row| row.get(0))
+}
+
+/// Adds a message of an earlier time, and returns whether it was new. If another one has its id, it gets the next free place.
+///
+/// A channel that has reached its `limits` (messages and bytes) takes nothing older than what it has. `record.server` is
+/// required, and [`Transaction::flush_channel`] must have been called.
+pub fn import(
+    sql: &mut dyn Transaction,
+    channel: &str,
+    mut record: Record<'_>,
+    limits: Option<(u64, u64)>,
+) -> Result<bool, Error> {
+    if record.place <= sql.last_place_of(channel)? {
+        let state = sql.channel_state(channel)?;
+        let is_full = |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
+        let is_oldest = "SELECT coalesce(min(place), 0) > $2 FROM message WHERE channel = (SELECT id FROM channel WHERE name = $1)";
+        if limits.is_some_and(is_full) && sql.query_one(is_oldest, &[&channel, &record.place])?.get(0)? {
+            return Ok(false);
+        }
+
+        let is_same =
+            "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5 FROM message
+            WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place = $2 AND server = $3";
+        while let Some(row) =
+            sql.query_opt(is_same, &[&channel, &record.place, &record.server, &record.seq, &record.origin])?
+        {
+            if row.get(0)? {
+                return Ok(false);
+            }
+            record.place += 1;
+        }
+    }
+    sql.save(channel, &record).map(|()| true)
 }
 
 /// Records that messages of a channel up to a place were dropped before they could be saved.

@@ -9,7 +9,7 @@ pub mod inbox;
 pub mod peers;
 pub mod queue;
 pub mod retained;
-pub(crate) mod retention;
+pub mod retention;
 pub mod schedule;
 pub mod session_queue;
 pub mod sessions;

@@ -4,7 +4,7 @@
 //! timestamp, so the expired messages of a channel are its first ones. The exceptions are in the index `message_skewed`.
 
 use crate::key_expiry::KeyExpiry;
-use crate::{Error, Row, Sql};
+use crate::{ChannelState, Error, Row, Sql, Transaction};
 use hubbub_shared::message_id::MessageId;
 use std::collections::{HashMap, VecDeque};
 
@@ -13,14 +13,38 @@ const MAX_SKEW_MS: i64 = 2_000;
 /// Non-durable history expires in this many steps per retention period, hourly for 30 days. Deleting from all channels at
 /// once writes far fewer pages.
 const EXPIRY_STEPS: i64 = 720;
-/// The bytes that a message counts towards the disk budget besides its own: its other columns and index entries. Measured.
-const ROW_BYTES: i64 = 100;
+/// How long the row of a deleted channel remains, in milliseconds: a server may be away for a month.
+const DELETED_MS: i64 = 30 * 86_400_000;
+/// Messages that [`trim`] deletes at a time. The rest goes with the next call.
+const MAX_TRIMMED: usize = 25_000;
 /// Channels in one transaction. A guess: their publishers wait for it.
 const MAX_CHANNELS: usize = 100;
 /// Channels that one sweep selects.
 const MAX_SWEPT: usize = 10_000;
 /// Deleting this many bytes costs as much as deleting a short message: one page.
 const PAGE_BYTES: i64 = 4_096;
+
+/// A measure of size: the weights of a byte and of a message.
+#[derive(Clone, Copy)]
+struct Measure(i64, i64);
+
+const BYTES: Measure = Measure(1, 0);
+const MESSAGES: Measure = Measure(0, 1);
+/// The disk budget also counts the other columns of a message, and its index entries. Measured.
+const DISK: Measure = Measure(1, 100);
+
+impl Measure {
+    fn of(self, bytes: i64, messages: i64) -> i64 {
+        self.0 * bytes + self.1 * messages
+    }
+}
+
+/// Selects the columns of [`Channel::decode`].
+macro_rules! select_channel {
+    ($condition:literal) => {
+        concat!("SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM channel WHERE ", $condition)
+    };
+}
 
 /// Decides which messages have expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,10 +60,35 @@ impl Expiry {
     pub const NEVER: Expiry = Expiry { now_ms: 0, max_age_ms: i64::MAX };
 }
 
+/// Deletes the oldest messages of a non-durable channel until it is within `limits`: a number of messages, and their bytes.
+///
+/// Waits until it exceeds one by a quarter, because deleting many at once changes half as many pages.
+pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result<(), Error> {
+    if needs_trim(sql.channel_state(name)?, limits) {
+        sql.flush_channel(name)?;
+        trim_now(sql, name, limits)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -> bool {
+    !channel.is_durable && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
+}
+
+/// Like [`trim`], without waiting. The transaction must have no cached copy of the channel's row.
+pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u64)) -> Result<(), Error> {
+    let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
+    let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else { return Ok(()) };
+    let (mut channel, mut deleter) = (Channel::decode(&row)?, Deleter { sql, work: MAX_TRIMMED });
+    deleter.shrink(&mut channel, MESSAGES, messages as i64)?;
+    deleter.shrink(&mut channel, BYTES, bytes as i64)?;
+    channel.store(sql)
+}
+
 /// The deletions that one server has planned.
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
-    pub keys: KeyExpiry,
+    keys: KeyExpiry,
     /// The disk budget in bytes, if a sweep is pending.
     pub sweep: Option<u64>,
     /// The channels that the last sweep has found too large. Non-durable ones are ordered by size, the largest first.
@@ -50,10 +99,18 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Deletes about `most` messages, or fewer large ones. Returns whether there is more to do.
+    /// Deletes about `most` idempotency keys, and as many messages or fewer large ones. Returns whether there is more to do.
     pub fn clean(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
+        let delete = "DELETE FROM once
+            WHERE at_ms <= (SELECT max(at_ms) FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
+        let keys = sql.execute(delete, &[&self.keys.cutoff_ms(expiry.now_ms), &most])?;
+        Ok(self.clean_messages(sql, expiry, most)? || keys >= most as u64)
+    }
+
+    fn clean_messages(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
+            purge_channels(sql, expiry.now_ms)?;
             self.plan(sql, budget)?;
         }
 
@@ -73,18 +130,20 @@ impl Cleaner {
             return Ok(false);
         }
 
-        let lock =
-            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM channel
-            WHERE id = ANY($1) ORDER BY id FOR UPDATE";
         let mut channels = HashMap::new();
-        for row in sql.query(lock, &[&ids])? {
-            channels.insert(row.get::<i64>(0)?, Channel::decode(&row, expiry.now_ms, default_cutoff)?);
+        for row in sql.query(select_channel!("id = ANY($1) ORDER BY id FOR UPDATE"), &[&ids])? {
+            channels.insert(row.get::<i64>(0)?, Channel::decode(&row)?);
         }
 
         let mut deleter = Deleter { sql, work: most };
         for id in &ids {
             if let Some(channel) = channels.remove(id) {
-                if !self.clean_channel(&mut deleter, channel)? {
+                let cutoff_ms = if channel.is_durable {
+                    channel.max_age_ms.map(|ms| expiry.now_ms - ms)
+                } else {
+                    Some(default_cutoff)
+                };
+                if !self.clean_channel(&mut deleter, channel, cutoff_ms)? {
                     return Ok(true);
                 }
             }
@@ -101,7 +160,7 @@ impl Cleaner {
 
         let total = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
             WHERE NOT kept AND name IS NOT NULL";
-        self.excess = sql.query_one(total, &[&ROW_BYTES])?.get::<u64>(0)?.saturating_sub(budget) as i64;
+        self.excess = sql.query_one(total, &[&DISK.1])?.get::<u64>(0)?.saturating_sub(budget) as i64;
         if self.excess == 0 {
             return Ok(());
         }
@@ -111,7 +170,7 @@ impl Cleaner {
             WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
         let mut sum = 0;
         self.level = 0;
-        for (count, row) in (1..).zip(sql.query(largest, &[&ROW_BYTES, &MAX_SWEPT])?) {
+        for (count, row) in (1..).zip(sql.query(largest, &[&DISK.1, &MAX_SWEPT])?) {
             let size: i64 = row.get(1)?;
             if size <= self.level {
                 break;
@@ -125,8 +184,13 @@ impl Cleaner {
         Ok(())
     }
 
-    /// Returns false if the work was used up before the end.
-    fn clean_channel(&mut self, deleter: &mut Deleter<'_>, mut channel: Channel) -> Result<bool, Error> {
+    /// Messages before `cutoff_ms` have expired. Returns false if the work was used up before the end.
+    fn clean_channel(
+        &mut self,
+        deleter: &mut Deleter<'_>,
+        mut channel: Channel,
+        cutoff_ms: Option<i64>,
+    ) -> Result<bool, Error> {
         if channel.is_deleted {
             let is_done = deleter.expire(&mut channel, i64::MAX)?;
             if is_done {
@@ -136,9 +200,7 @@ impl Cleaner {
         }
 
         let mut is_done = true;
-        if let Some(cutoff_ms) =
-            channel.cutoff_ms.filter(|cutoff| channel.oldest_ms.is_some_and(|ms| ms < *cutoff))
-        {
+        if let Some(cutoff_ms) = cutoff_ms.filter(|cutoff| channel.oldest_ms.is_some_and(|ms| ms < *cutoff)) {
             is_done = deleter.expire(&mut channel, cutoff_ms)?;
             if is_done {
                 channel.oldest_ms = oldest_ms(deleter.sql, channel.id, cutoff_ms)?;
@@ -146,17 +208,22 @@ impl Cleaner {
         }
         if channel.is_durable {
             let max_bytes = channel.max_bytes.unwrap_or(i64::MAX);
-            is_done &= deleter.shrink(&mut channel, 0, max_bytes)?;
+            is_done &= deleter.shrink(&mut channel, BYTES, max_bytes)?;
         } else if !self.oversized.is_empty() && self.excess > 0 {
-            let size = channel.size(ROW_BYTES);
-            is_done &= deleter.shrink(&mut channel, ROW_BYTES, self.level.max(size - self.excess))?;
-            self.excess -= size - channel.size(ROW_BYTES);
+            let size = channel.size(DISK);
+            is_done &= deleter.shrink(&mut channel, DISK, self.level.max(size - self.excess))?;
+            self.excess -= size - channel.size(DISK);
         }
 
-        let update = "UPDATE channel SET messages = $2, bytes = $3, oldest_ms = $4 WHERE id = $1";
-        deleter.sql.execute(update, &[&channel.id, &channel.messages, &channel.bytes, &channel.oldest_ms])?;
-        Ok(is_done)
+        channel.store(deleter.sql).map(|()| is_done)
     }
+}
+
+/// Deletes the empty rows of channels that were deleted long ago.
+fn purge_channels(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
+    let delete = "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
+        AND messages = 0 AND NOT stays AND NOT kept";
+    sql.execute(delete, &[&(now_ms - DELETED_MS)]).map(drop)
 }
 
 /// The locked row of a channel.
@@ -164,32 +231,39 @@ struct Channel {
     id: i64,
     is_deleted: bool,
     is_durable: bool,
-    /// Messages with an earlier timestamp have expired.
-    cutoff_ms: Option<i64>,
+    max_age_ms: Option<i64>,
     max_bytes: Option<i64>,
     messages: i64,
     bytes: i64,
     oldest_ms: Option<i64>,
+    /// The greatest place that was deleted since the row was read.
+    evicted_place: i64,
 }
 
 impl Channel {
-    fn decode(row: &Row, now_ms: i64, default_cutoff_ms: i64) -> Result<Channel, Error> {
-        let (is_durable, keep_ms): (bool, Option<i64>) = (row.get(2)?, row.get(3)?);
+    fn decode(row: &Row) -> Result<Channel, Error> {
         Ok(Channel {
             id: row.get(0)?,
             is_deleted: row.get(1)?,
-            is_durable,
-            cutoff_ms: if is_durable { keep_ms.map(|ms| now_ms - ms) } else { Some(default_cutoff_ms) },
+            is_durable: row.get(2)?,
+            max_age_ms: row.get(3)?,
             max_bytes: row.get(4)?,
             messages: row.get(5)?,
             bytes: row.get(6)?,
             oldest_ms: row.get(7)?,
+            evicted_place: 0,
         })
     }
 
-    /// Returns its bytes, with `overhead` for each message.
-    fn size(&self, overhead: i64) -> i64 {
-        self.bytes + overhead * self.messages
+    fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        let update = "UPDATE channel SET messages = $2, bytes = $3, oldest_ms = $4,
+            evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END WHERE id = $1";
+        sql.execute(update, &[&self.id, &self.messages, &self.bytes, &self.oldest_ms, &self.evicted_place])
+            .map(drop)
+    }
+
+    fn size(&self, measure: Measure) -> i64 {
+        measure.of(self.bytes, self.messages)
     }
 }
 
@@ -218,11 +292,11 @@ impl Deleter<'_> {
         Ok(self.work > 0)
     }
 
-    /// Deletes the first messages until the channel's size, with `overhead` for each message, is at most `max`.
-    fn shrink(&mut self, channel: &mut Channel, overhead: i64, max: i64) -> Result<bool, Error> {
-        while channel.size(overhead) > max && self.work > 0 {
-            let mut excess = channel.size(overhead) - max;
-            let average = (channel.size(overhead) / channel.messages.max(1)).max(1);
+    /// Deletes the first messages until the channel's size is at most `max`.
+    fn shrink(&mut self, channel: &mut Channel, measure: Measure, max: i64) -> Result<bool, Error> {
+        while channel.size(measure) > max && self.work > 0 {
+            let mut excess = channel.size(measure) - max;
+            let average = (channel.size(measure) / channel.messages.max(1)).max(1);
             let limit = self.work.min((excess / average) as usize + 1);
             let mut first = self.sql.query(FIRST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
             if first.is_empty() {
@@ -232,13 +306,13 @@ impl Deleter<'_> {
 
             let mut count = 0;
             while count < first.len() && excess > 0 {
-                excess -= first[count].get::<i64>(1)? + overhead;
+                excess -= measure.of(first[count].get(1)?, 1);
                 count += 1;
             }
             first.truncate(count);
             self.delete(channel, &first, i64::MAX)?;
         }
-        Ok(channel.size(overhead) <= max)
+        Ok(channel.size(measure) <= max)
     }
 
     /// Deletes the messages in `rows`, which have their places and bytes, as far as the work lasts.
@@ -260,8 +334,7 @@ impl Deleter<'_> {
             channel.messages = (channel.messages - 1).max(0);
             channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
         }
-        let update = "UPDATE channel SET evicted_place = $2 WHERE id = $1 AND evicted_place < $2";
-        self.sql.execute(update, &[&channel.id, &places.iter().max()])?;
+        channel.evicted_place = places.into_iter().fold(channel.evicted_place, i64::max);
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! What the writer remembers of channels between transactions, so that adding a message reads nothing. Rows that
 //! changed are written once, at the end of a transaction. Used only by [`crate::Transaction`].
 
+use crate::ChannelState;
 use rusqlite::{params, params_from_iter, Connection, OptionalExtension, Result};
 use std::collections::HashMap;
 
@@ -34,9 +35,9 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Returns whether the channel exceeds a limit by more than a quarter.
-    pub fn needs_trim(&self, messages: u64, bytes: u64) -> bool {
-        self.messages > messages + messages / 4 || self.bytes > bytes + bytes / 4
+    pub fn state(&self) -> ChannelState {
+        let Counts { is_durable, deleted_version, messages, bytes, .. } = *self;
+        ChannelState { is_durable, deleted_version, messages, bytes }
     }
 
     fn numbers(&self) -> [u64; 7] {

@@ -8,7 +8,7 @@ use super::space::Purpose;
 use super::transaction::Memory;
 use super::{staging, SqliteReader, SqliteTransaction};
 use crate::repository::retention::Cleaner;
-use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Sql, Transaction, Watch};
+use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
@@ -42,9 +42,6 @@ pub struct Sqlite {
     /// `None` for a database in memory.
     locks: Option<(WriteLock, Slot)>,
 }
-
-/// For so long, it is remembered that a channel was deleted: a server may be away for a month.
-const DELETED_MS: i64 = 30 * 86_400_000;
 
 impl Sqlite {
     /// Opens or creates `hubbub.db` in a folder. A new file is readable only by its owner.
@@ -269,22 +266,12 @@ impl Database for Sqlite {
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
         let mut transaction = self.write(Durability::Soon, Purpose::Deletion)?;
-
-        let delete = "DELETE FROM once WHERE (channel, stem, number) IN
-            (SELECT channel, stem, number FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2)";
-        let keys = transaction.execute(delete, &[&cleaner.keys.cutoff_ms(expiry.now_ms), &most])?;
-        if budget.is_some() {
-            // Others do not have to know of deletions for ever.
-            let delete =
-                "DELETE FROM channel WHERE deleted_ms < $1 AND published = 0 AND last_place = 0 AND NOT stays AND messages = 0";
-            transaction.execute(delete, &[&(expiry.now_ms - DELETED_MS)])?;
-        }
         transaction.memory.channels.clear();
         let has_more = cleaner.clean(&mut transaction, expiry, most)?;
 
         Box::new(transaction).commit()?;
         self.cleaner = cleaner;
-        Ok(has_more || keys == most as u64)
+        Ok(has_more)
     }
 }
 

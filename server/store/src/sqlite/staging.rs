@@ -5,10 +5,11 @@
 //! one page. Its rows are merged into `message` by the thousands. Until then readers scan them, and the row of a channel does not
 //! count them.
 
-use super::transaction::{delete_oldest, BYTES};
+use super::transaction::BYTES;
 use super::SqliteTransaction;
 use crate::page::to_columns;
-use crate::{Expiry, Record};
+use crate::repository::retention::{needs_trim, trim_now};
+use crate::{Error, Expiry, Record, Sql};
 use rusqlite::{params, Connection, OptionalExtension, Result};
 
 /// Rows at which the table is merged. Measured: with 200 channels, a merge then writes about 1 kB per row.
@@ -34,34 +35,39 @@ impl SqliteTransaction<'_> {
         channel: &str,
         records: &[Record<'_>],
         published: u64,
-        (max_messages, max_bytes): (u64, u64),
-    ) -> Result<bool> {
+        limits @ (max_messages, max_bytes): (u64, u64),
+    ) -> Result<bool, Error> {
         let bytes: u64 = records.iter().map(Record::bytes).sum();
         let Some(last) = records.last().filter(|_| bytes <= MAX_BYTES) else { return Ok(false) };
-        let Some(counts) = self.memory.channels.find(self.connection, channel)? else { return Ok(false) };
+        let counts = self.part(|this| Ok(this.memory.channels.find(this.connection, channel)?.cloned()))?;
+        let Some(counts) = counts else { return Ok(false) };
 
         // The row must go on showing that the channel has messages, so one of these must outlive the merge.
         let is_current =
             counts.messages > 0 && last.place.saturating_sub(counts.last_place) >> 13 < MAX_AGE_MS as u64;
-        if counts.is_durable || !is_current || counts.needs_trim(max_messages, max_bytes) {
+        if counts.is_durable || !is_current || needs_trim(counts.state(), limits) {
             return Ok(false);
         }
 
         // Staged messages are not trimmed, so they get a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
-        let (id, is_channel_full) = (counts.id, last.seq.saturating_sub(counts.last_seq) > capacity);
-        let mut count = self.connection.prepare_cached("SELECT count(*) FROM staged_message")?;
-        if is_channel_full || count.query_row([], |row| row.get::<_, i64>(0))? >= MAX_ROWS {
-            for name in self.merge_staged(None)? {
-                let counts = self.memory.channels.find(self.connection, &name)?;
-                if let Some(counts) = counts.filter(|counts| !counts.is_durable) {
-                    // All channels at once, because they share the pages of the index of places.
-                    delete_oldest(self.connection, counts, max_messages, max_bytes)?;
-                }
+        let is_channel_full = last.seq.saturating_sub(counts.last_seq) > capacity;
+        if is_channel_full
+            || self.query_one("SELECT count(*) FROM staged_message", &[])?.get::<i64>(0)? >= MAX_ROWS
+        {
+            // All channels at once, because they share the pages of the index of places.
+            for name in self.part(|this| this.merge_staged(None))? {
+                trim_now(self, &name, limits)?;
             }
             return Ok(false);
         }
 
+        self.part(|this| this.insert_staged(counts.id, records, published))?;
+        self.last_place = self.last_place.max(last.place);
+        Ok(true)
+    }
+
+    fn insert_staged(&mut self, id: i64, records: &[Record<'_>], published: u64) -> Result<()> {
         let mut insert = self.connection.prepare_cached(
             "INSERT INTO staged_message
                 (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
@@ -90,8 +96,7 @@ impl SqliteTransaction<'_> {
                 payload_bytes
             ])?;
         }
-        self.last_place = self.last_place.max(last.place);
-        Ok(true)
+        Ok(())
     }
 
     /// Moves the staged messages of one channel, or of all, to the table `message`. Returns the channels that had any.

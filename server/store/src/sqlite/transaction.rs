@@ -12,9 +12,6 @@ use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
 use std::ops::Range;
 
-/// Messages that are deleted at a time when a channel has too many. The rest goes when it is trimmed again.
-const MAX_TRIMMED: usize = 25_000;
-
 /// What the writer remembers between transactions.
 #[derive(Debug)]
 pub(crate) struct Memory {
@@ -271,59 +268,7 @@ impl Transaction for SqliteTransaction<'_> {
         published: u64,
         limits: (u64, u64),
     ) -> Result<bool, Error> {
-        self.part(|this| this.try_stage(channel, records, published, limits))
-    }
-
-    fn import(
-        &mut self,
-        channel: &str,
-        record: &Record<'_>,
-        most: Option<(u64, u64)>,
-    ) -> Result<bool, Error> {
-        self.part(|this| this.merge_staged(None))?;
-        let mut record = *record;
-        loop {
-            let found = self.part(|this| {
-                let Some(counts) = this.memory.channels.find(this.connection, channel)? else {
-                    return Ok(None);
-                };
-                let is_full =
-                    |(messages, bytes)| counts.messages >= messages || counts.bytes + record.bytes() > bytes;
-                let select = "SELECT ifnull(min(place), 0) > ?2 FROM message WHERE channel = ?1";
-                let key = [counts.id, record.place as i64];
-                if most.is_some_and(is_full)
-                    && this.connection.prepare_cached(select)?.query_row(key, |row| row.get(0))?
-                {
-                    return Ok(Some(true));
-                }
-                let select = "SELECT seq = ?3 AND name = ?4 FROM message JOIN origin ON origin.id = origin
-                    WHERE channel = ?1 AND place = ?2 AND server = ?5";
-                let server = record.server.unwrap_or(this.memory.server);
-                let is_same = params![key[0], key[1], record.seq as i64, record.origin, server];
-                this.connection.prepare_cached(select)?.query_row(is_same, |row| row.get(0)).optional()
-            })?;
-            match found {
-                Some(true) => return Ok(false),
-                Some(false) => record.place += 1,
-                None => break,
-            }
-        }
-        let published = |counts: &mut Counts| {
-            counts.published += 1;
-            record.seq
-        };
-        self.add(channel, &record, published).map(|_| true)
-    }
-
-    fn trim(&mut self, channel: &str, messages: u64, bytes: u64) -> Result<(), Error> {
-        self.part(|this| {
-            let Some(counts) = this.memory.channels.find(this.connection, channel)? else { return Ok(()) };
-            // This server may not know yet that another one has made the channel durable.
-            if counts.is_durable || !counts.needs_trim(messages, bytes) {
-                return Ok(());
-            }
-            delete_oldest(this.connection, counts, messages, bytes)
-        })
+        self.try_stage(channel, records, published, limits)
     }
 
     fn count(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error> {
@@ -340,11 +285,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
         self.part(|this| {
             let counts = this.memory.channels.find(this.connection, name)?;
-            let state = |counts: &mut Counts| ChannelState {
-                is_durable: counts.is_durable,
-                deleted_version: counts.deleted_version,
-            };
-            Ok(counts.map(state).unwrap_or_default())
+            Ok(counts.map(|counts| counts.state()).unwrap_or_default())
         })
     }
 
@@ -474,38 +415,3 @@ fn find(connection: &Connection, counts: &Counts, place: u64, server: u16) -> Do
 pub(crate) const BYTES: &str =
     "octet_length(payload) + ifnull(octet_length(payload_bytes), 0) + octet_length(sender) + ifnull(octet_length(headers), 0)
     + ifnull(octet_length(reply), 0)";
-
-/// Deletes the oldest messages of a channel until it has at most `messages` of together `bytes`.
-pub(super) fn delete_oldest(
-    connection: &Connection,
-    counts: &mut Counts,
-    messages: u64,
-    bytes: u64,
-) -> Done<()> {
-    let select =
-        format!("SELECT place, server, {BYTES} FROM message WHERE channel = ?1 ORDER BY place, server");
-    let mut select = connection.prepare_cached(&select)?;
-    let (mut rows, mut last) = (select.query([counts.id])?, None);
-    for _ in 0..MAX_TRIMMED {
-        if counts.messages <= messages && counts.bytes <= bytes {
-            break;
-        }
-        let Some(row) = rows.next()? else {
-            // Somebody has deleted some by hand.
-            (counts.messages, counts.bytes) = (0, 0);
-            break;
-        };
-        counts.messages = counts.messages.saturating_sub(1);
-        counts.bytes = counts.bytes.saturating_sub(row.get::<_, i64>(2)? as u64);
-        last = Some([counts.id, row.get(0)?, row.get(1)?]);
-    }
-    drop(rows);
-
-    if let Some(last) = last {
-        let delete = "DELETE FROM message WHERE channel = ?1 AND (place, server) <= (?2, ?3)";
-        connection.prepare_cached(delete)?.execute(last)?;
-        let update = "UPDATE channel SET evicted_place = ?2 WHERE id = ?1 AND evicted_place < ?2";
-        connection.prepare_cached(update)?.execute([last[0], last[1]])?;
-    }
-    Ok(())
-}
