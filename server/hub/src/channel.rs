@@ -122,9 +122,9 @@ pub struct Unsaved {
 pub struct Dead;
 
 impl Channel {
-    /// A new channel, or one of an earlier run, which had so many messages. `is_on_disk` says that some may be on disk.
-    pub fn new(name: Arc<str>, created_ms: i64, base: u64, earlier: u64, is_on_disk: bool) -> Self {
-        let remembered = Remembered::after(base, is_on_disk);
+    /// A new channel, or one of an earlier run, which had so many messages.
+    pub fn new(name: Arc<str>, created_ms: i64, base: u64, earlier: u64) -> Self {
+        let remembered = Remembered::after(base);
         let state = State { seq: base, remembered, ..State::default() };
         Channel {
             name,
@@ -146,7 +146,7 @@ impl Channel {
 
     /// A channel for one run, which is in no table.
     pub fn passing(name: Arc<str>, now_ms: i64, base: u64) -> Self {
-        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base, 0, false) }
+        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base, 0) }
     }
 
     /// Counts, encodes and queues a run of messages from one publisher. Also returns whether the log is full.
@@ -406,8 +406,7 @@ impl Channel {
     /// lock.
     pub fn past(&self, since: Since, limit: usize, history: &History) -> Past {
         let state = self.state.lock();
-        let is_durable = self.is_durable();
-        state.remembered.read(&history.log.lock(), since, limit, state.seq, history.keep, is_durable)
+        state.remembered.read(&history.log.lock(), since, limit, state.seq, history.keep)
     }
 
     /// The log may drop what it has of this channel, or all of it is to be saved. Keeps what is still wanted, or lists

@@ -169,7 +169,7 @@ impl ChannelManager {
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
             let base = self.last_seq(&name).load(Ordering::Acquire);
-            let mut channel = Channel::new(name, now.unix_ms, base, 0, self.history.is_saved());
+            let mut channel = Channel::new(name, now.unix_ms, base, 0);
             // Under the entry's lock: `set_metadata` either finds the channel, or has updated the cache before.
             channel.set_epoch(self.epoch.load(Ordering::Acquire));
             let _ = self.configure(&channel);
@@ -220,7 +220,7 @@ impl ChannelManager {
             return is_only_deleted;
         }
         let name: Arc<str> = row.name.into();
-        let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages, true));
+        let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages));
         // It cannot be dead yet.
         let _ = self.configure(&channel);
         self.by_name.insert(name.clone(), channel.clone());

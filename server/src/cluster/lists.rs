@@ -227,7 +227,7 @@ fn subscribers(hub: &Hub, channel: &str, batch: &mut Batch) -> u64 {
 }
 
 /// Returns the last messages of a channel that this server accepted and has in memory, or `None` if it does not know the
-/// channel. Also returns the query for the rest, if the database may have more.
+/// channel. Also returns the query for the rest, if there is a database.
 pub fn history(
     hub: &Hub,
     name: &str,
@@ -236,20 +236,19 @@ pub fn history(
     batch: &mut Batch,
 ) -> (Option<HistoryReply>, Option<LookUp>) {
     let history = &hub.channels.history;
-    let query = |is_durable: bool, in_memory| {
-        let window = (!is_durable).then_some(RetentionWindow { limits: history.keep, in_memory });
-        LookUp::Last { channel: name.to_owned(), since, limit, window }
+    let query = |is_durable: bool, in_memory, evicted_place| {
+        let window =
+            (!is_durable).then_some(RetentionWindow { limits: history.keep, in_memory, evicted_place });
+        history.is_saved().then(|| LookUp::Last { channel: name.to_owned(), since, limit, window })
     };
     let Some(channel) = hub.channels.find(name) else {
-        return (None, Some(query(hub.channels.retention(name).is_some(), Vec::new())));
+        return (None, query(hub.channels.retention(name).is_some(), Vec::new(), 0));
     };
 
     let past = channel.past(since, limit, history);
     let messages = remembered(hub, &channel, past.iter(), usize::MAX, batch);
-    // Others have written to the database that all servers share, and some of them may be gone.
-    let is_whole = past.is_whole && hub.channels.tail.origin().is_none();
     let size = |(_, record): (u64, Record<'_>)| (history.id(record.place), record.bytes());
-    let rest = (!is_whole).then(|| query(channel.is_durable(), past.iter().map(size).collect()));
+    let rest = query(channel.is_durable(), past.iter().map(size).collect(), past.evicted_place.unwrap_or(0));
     (Some(HistoryReply { messages, ..HistoryReply::default() }), rest)
 }
 

@@ -107,6 +107,8 @@ pub struct RetentionWindow {
     pub limits: Keep,
     /// The ids of the messages in memory, and their sizes in bytes.
     pub in_memory: Vec<(MessageId, usize)>,
+    /// The place up to which this server has lost messages that the database may never have had, or 0.
+    pub evicted_place: u64,
 }
 
 impl RetentionWindow {

@@ -148,10 +148,18 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
                 since.covers(record.seq, record.place, record.at_ms)
                     && retained.as_ref().is_none_or(|retained| retained.contains(&id(record, server)))
             };
-            let messages: Vec<_> = page.iter().filter(is_wanted).filter_map(message).collect();
-            let truncated = page.has_more() && page.len() < limit;
+            let mut messages: Vec<_> = page.iter().filter(is_wanted).filter_map(message).collect();
+            let mut truncated = page.has_more() && page.len() < limit;
+            if let Some((window, retained)) = window.zip(retained) {
+                // The history has no holes, so it ends at a loss. This is read last, to see the saves that the page has seen.
+                let lost = window.evicted_place.max(history::evicted_place(reader, channel)?);
+                let before =
+                    messages.partition_point(|message| message.id.is_some_and(|id| id.place <= lost));
+                truncated |= before > 0 && retained.iter().filter(|id| id.place > lost).count() < limit;
+                messages.drain(..before);
+            }
             let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
-            serde_json::to_string(&Some(reply).filter(|reply| !reply.messages.is_empty()))
+            serde_json::to_string(&Some(reply).filter(|reply| truncated || !reply.messages.is_empty()))
         }
         LookUp::After { patterns, place, position, finds_evicted } => {
             let head = Some(history::last_position(reader)?);

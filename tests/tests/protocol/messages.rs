@@ -53,7 +53,7 @@ fn order_and_numbers_hold_for_many_publishers(encoding: Encoding) {
 }
 
 fn long_messages_arrive_whole_and_in_order(encoding: Encoding) {
-    let hub = Hub::with(["--max-line", "512KiB"]);
+    let hub = Hub::with(["--max-line", "512KiB", "--history-bytes", "256KiB"]);
     let mut exact = [(); 2].map(|()| hub.client(Encoding::Json));
     for client in &mut exact {
         client.ask("subscribe long short").ok();
@@ -95,10 +95,7 @@ fn long_messages_arrive_whole_and_in_order(encoding: Encoding) {
         past["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
     let long: Vec<_> =
         sent.iter().filter(|(channel, _)| *channel == "long").map(|(_, data)| &**data).collect();
-    // The database may have an older one whose successor was evicted before it was saved.
-    let mut rest = long.iter();
-    let is_in_order = past.iter().all(|data| rest.any(|sent| sent == data));
-    assert!(is_in_order && past.last() == long.last(), "{} messages remembered", past.len());
+    assert!(!past.is_empty() && long.ends_with(&past), "{} messages remembered", past.len());
 }
 
 /// Reads so many messages; per channel the numbers have no hole, per publisher the order holds.

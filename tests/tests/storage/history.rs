@@ -2,7 +2,7 @@
 
 use crate::restart::data;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{hub, on_every_store, Disk, Encoding, Hub};
+use hubbub_tests::{hub, on_every_store, wait, Disk, Encoding, Hub};
 use serde_json::{json, Value};
 
 on_every_store!(
@@ -16,6 +16,7 @@ on_every_store!(
     the_character_zero_does_not_stop_the_database,
     retention_covers_imported_messages,
     an_oversized_message_evicts_nothing,
+    a_message_that_is_dropped_before_it_is_saved_leaves_no_hole,
 );
 
 fn the_history_is_the_same_in_every_encoding(disk: &Disk) {
@@ -218,6 +219,27 @@ fn an_oversized_message_evicts_nothing(disk: &Disk) {
 
     let hub = start("1900");
     assert_eq!(data(&mut hub.client(Encoding::Json), "ops"), ["one", "two"]);
+}
+
+fn a_message_that_is_dropped_before_it_is_saved_leaves_no_hole(disk: &Disk) {
+    let start = || disk.hub().args(["--history-bytes", "1000"]).start();
+    let mut hub = start();
+    let mut client = hub.client(Encoding::Json);
+    client.ask("publish ops short").ok();
+    wait::until("the save", || disk.sql("SELECT seq FROM history WHERE channel = 'ops'").pop());
+
+    // The first message would fit beside the last one.
+    let texts = ["a", "b"].map(|letter| letter.repeat(900));
+    let lines = texts
+        .each_ref()
+        .map(|text| format!("{}\n", json!({"op": "publish", "channel": "ops", "data": text})));
+    client.socket().send(lines.concat());
+    assert_eq!(data(&mut client, "ops"), texts[1..]);
+
+    drop(client);
+    hub.terminate();
+    assert!(hub.wait_end().success());
+    assert_eq!(data(&mut start().client(Encoding::Json), "ops"), texts[1..]);
 }
 
 #[test]

@@ -17,10 +17,7 @@ pub struct Past {
     shared: Vec<Shared>,
     /// Bytes of all texts.
     texts: usize,
-    /// Whether nothing older is missing: it ends at the limit or the point that was asked for, or the channel has no
-    /// older messages.
-    pub is_whole: bool,
-    /// The place of the newest message that was asked for, but is beyond the limits of the channel.
+    /// A place up to which requested messages are lost: they are beyond the limits of the channel, or were dropped unsaved.
     pub evicted_place: Option<u64>,
 }
 
@@ -37,9 +34,9 @@ impl Past {
     }
 
     /// Copies records that end with the message with this number. They are given the newest first.
-    pub(super) fn new(newest_first: &[Stored<'_>], last_seq: u64, is_whole: bool) -> Past {
+    pub(super) fn new(newest_first: &[Stored<'_>], last_seq: u64) -> Past {
         let length = newest_first.iter().map(|record| record.bytes.len()).sum();
-        let mut past = Past { bytes: Vec::with_capacity(length), is_whole, ..Past::default() };
+        let mut past = Past { bytes: Vec::with_capacity(length), ..Past::default() };
         past.append(newest_first, last_seq);
         past
     }

@@ -26,8 +26,6 @@ pub struct Remembered {
     saved_seq: u64,
     /// Whether a list in the log has the channel, because there are later messages.
     pub is_listed: bool,
-    /// Whether older messages may be on disk.
-    pub is_on_disk: bool,
 }
 
 /// Why reading ended.
@@ -43,14 +41,8 @@ enum End {
 
 impl Remembered {
     /// Nothing yet. Everything up to this number may be on disk.
-    pub fn after(last_seq: u64, is_on_disk: bool) -> Remembered {
-        Remembered {
-            kept_seq: last_seq,
-            saved_seq: last_seq,
-            marked_seq: last_seq,
-            is_on_disk,
-            ..Remembered::default()
-        }
+    pub fn after(last_seq: u64) -> Remembered {
+        Remembered { kept_seq: last_seq, saved_seq: last_seq, marked_seq: last_seq, ..Remembered::default() }
     }
 
     /// Adds messages to the log. Returns where the first of them is.
@@ -108,21 +100,13 @@ impl Remembered {
                 past.append(&found, last_seq);
                 past.trim(keep.messages, keep.bytes);
             }
-            None => self.past = Some(Arc::new(Past::new(&found, last_seq, false))),
+            None => self.past = Some(Arc::new(Past::new(&found, last_seq))),
         }
         found.iter().map(|stored| stored.bytes.len()).sum()
     }
 
-    /// The last messages since some point, at most `limit`. `is_kept` says that the disk has more than is remembered.
-    pub fn read(
-        &self,
-        log: &Log,
-        since: Since,
-        limit: usize,
-        last_seq: u64,
-        keep: Keep,
-        is_kept: bool,
-    ) -> Past {
+    /// The last messages since some point, at most `limit`.
+    pub fn read(&self, log: &Log, since: Since, limit: usize, last_seq: u64, keep: Keep) -> Past {
         let (mut found, mut end) = newest(log.records(self.newest), since, limit, keep, last_seq);
         let next = last_seq - found.len() as u64;
         let has_next = |own: &&Past| (own.first_seq()..=own.last_seq()).contains(&next);
@@ -136,15 +120,12 @@ impl Remembered {
             found.extend(older);
             end = older_end;
         }
-        let is_whole = match end {
-            End::Found => !is_kept || !found.iter().any(|stored| stored.is_missing()),
-            End::Limit(_) => !is_kept,
-            End::NoMore => !self.is_on_disk,
+        let mut past = Past::new(&found, last_seq);
+        past.evicted_place = match end {
+            End::Found => None,
+            End::Limit(place) => place,
+            End::NoMore => self.lost_before(&past),
         };
-        let mut past = Past::new(&found, last_seq, is_whole);
-        if let End::Limit(place) = end {
-            past.evicted_place = place;
-        }
         past
     }
 
@@ -155,13 +136,18 @@ impl Remembered {
 
     /// Returns a place up to which messages were dropped since the last save, if any were.
     pub fn dropped_until(&self) -> Option<u64> {
-        let (seq, first) = self.past.as_ref()?.iter().next()?;
-        (seq > self.saved_seq + 1).then_some(first.place - 1)
+        self.lost_before(self.past.as_ref()?)
+    }
+
+    /// Returns the place before `past` if messages between it and the saved ones are missing.
+    fn lost_before(&self, past: &Past) -> Option<u64> {
+        let first = past.stored().next()?;
+        (past.first_seq() > self.saved_seq + 1).then_some(first.place() - 1)
     }
 
     /// Everything up to this number is on disk.
     pub fn saved(&mut self, seq: u64) {
-        (self.is_on_disk, self.saved_seq) = (true, self.saved_seq.max(seq));
+        self.saved_seq = self.saved_seq.max(seq);
         match &mut self.past {
             Some(past) if past.last_seq() > seq => Arc::make_mut(past).drop_until(seq),
             _ => self.past = None,
@@ -171,7 +157,7 @@ impl Remembered {
     /// Forgets everything.
     pub fn forget(&mut self, last_seq: u64) {
         // The log may still list the channel.
-        *self = Remembered { is_listed: self.is_listed, ..Remembered::after(last_seq, false) };
+        *self = Remembered { is_listed: self.is_listed, ..Remembered::after(last_seq) };
     }
 
     /// Drops what is not in the log.

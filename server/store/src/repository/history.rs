@@ -79,6 +79,12 @@ pub fn record_eviction(sql: &mut dyn Sql, channel: &str, place: u64) -> Result<(
     .map(drop)
 }
 
+/// Returns the place up to which a channel has lost messages, or 0.
+pub fn evicted_place(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
+    sql.query_opt("SELECT evicted_place FROM channel WHERE name = $1", &[&channel])?
+        .map_or(Ok(0), |row| row.get(0))
+}
+
 /// Returns the channels of a query that have lost messages after its start, each with the id of the last one.
 ///
 /// The server number of that id only shows whether the channel is durable.
