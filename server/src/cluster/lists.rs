@@ -246,26 +246,30 @@ pub fn history(
     };
 
     let past = channel.past(since, limit, history);
-    let messages = remembered(hub, &channel, past.iter(), usize::MAX, batch);
+    let (messages, _) = remembered(hub, &channel, past.iter(), usize::MAX, batch);
     let size = |(_, record): (u64, Record<'_>)| (history.id(record.place), record.bytes());
     let rest = query(channel.is_durable(), past.iter().map(size).collect(), past.evicted_place.unwrap_or(0));
     (Some(HistoryReply { messages, ..HistoryReply::default() }), rest)
 }
 
-/// Converts the first `most` records that have not expired.
+/// Converts the first `most` records that have not expired. Also returns the place of the last one that it has skipped.
 fn remembered<'a>(
     hub: &Hub,
     channel: &Channel,
     records: impl Iterator<Item = (u64, Record<'a>)>,
     most: usize,
     batch: &mut Batch,
-) -> Vec<Message> {
+) -> (Vec<Message>, Option<u64>) {
     let mut records = records.peekable();
     if records.peek().is_none() {
-        return Vec::new();
+        return (Vec::new(), None);
     }
-    let (expired_before, mut bytes) = (hub.expired_before(&channel.name, batch.now), 0);
+    let (expired_before, mut expired, mut bytes) = (hub.expired_before(&channel.name, batch.now), None, 0);
     let message = |(seq, record): (u64, Record<'_>)| {
+        if record.at_ms < expired_before {
+            expired = Some(record.place);
+            return None;
+        }
         bytes += record.item.payload.len() + record.item.headers.map_or(0, str::len);
         Message::of(&MessageRef {
             channel: &channel.name,
@@ -280,10 +284,9 @@ fn remembered<'a>(
             reply: record.item.reply.as_deref(),
         })
     };
-    let messages: Vec<_> =
-        records.filter(|(_, record)| record.at_ms >= expired_before).filter_map(message).take(most).collect();
+    let messages: Vec<_> = records.filter_map(message).take(most).collect();
     batch.worked(LOOK * messages.len() + bytes);
-    messages
+    (messages, expired)
 }
 
 /// The messages after a place that this server accepted and has in memory, of all channels that the patterns cover.
@@ -313,13 +316,12 @@ pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
                 }
                 let past = channel.past(since, usize::MAX, &hub.channels.history);
                 batch.worked(LOOK / 4 * past.len());
-                page.evicted.extend(
-                    past.evicted_place
-                        .map(|place| (channel.name.to_string(), hub.channels.history.id(place))),
-                );
                 let until = page.until.map_or(u64::MAX, |until| until.place);
                 let records = past.iter().take_while(|(_, record)| record.place <= until);
-                let mut messages = remembered(hub, channel, records, PAGE + 1, batch);
+                let (mut messages, expired) = remembered(hub, channel, records, PAGE + 1, batch);
+                if let Some(place) = past.evicted_place.max(expired) {
+                    page.evicted.push((channel.name.to_string(), hub.channels.history.id(place)));
+                }
                 if messages.len() > PAGE {
                     messages.truncate(PAGE);
                     page.until = messages[PAGE - 1].id;

@@ -172,7 +172,11 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
             let messages: Vec<_> = page.iter().filter_map(message).collect();
             // Whichever server the last message is from, all others of its place come before this id.
             let until = page.resume_after().map(|place| MessageId { place, server: u16::MAX });
-            let evicted = if *finds_evicted { history::evictions(reader, &query)? } else { Vec::new() };
+            let evicted = if *finds_evicted {
+                [page.expired, history::evictions(reader, &query)?].concat()
+            } else {
+                Vec::new()
+            };
             serde_json::to_string(&Page { messages, until, is_known: false, head, evicted })
         }
     };

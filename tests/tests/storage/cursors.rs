@@ -12,6 +12,7 @@ on_every_store!(
     ids_follow_the_fastest_clock_and_ages_use_timestamps,
     a_narrow_pattern_finds_its_messages_behind_many_others,
     a_cursor_behind_the_retention_gets_a_gap,
+    expired_messages_give_a_gap_before_they_are_deleted,
 );
 
 /// A year, in places.
@@ -143,4 +144,43 @@ fn a_cursor_behind_the_retention_gets_a_gap(disk: &Disk) {
     assert_eq!([gaps(&hub, "k.*", live[0]), gaps(&hub, "k.*", live[7])], [1, 0]);
     wait::until("the retention to apply", || (gaps(&hub, "k.durable", durable[0]) == 1).then_some(()));
     assert_eq!(gaps(&hub, "k.durable", durable[7]), 0);
+}
+
+/// Returns the payloads and the notice codes that a replay sends.
+fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
+    let events = subscribe(hub, pattern, &since.to_string()).events_so_far();
+    events.iter().map(|event| event.json.get("data").unwrap_or(&event.json["code"]).clone()).collect()
+}
+
+fn expired_messages_give_a_gap_before_they_are_deleted(disk: &Disk) {
+    let start = || disk.hub().args(["--keep", "durable.a=1d"]).start();
+    let mut hub = start();
+    let cursors = ["durable", "live"].map(|kind| {
+        let mut bob = hub.client(Encoding::Json);
+        (
+            kind,
+            ["seen", "old", "new"].map(|text| id(&bob.ask(&format!("publish {kind}.a {text}")).json()["id"])),
+        )
+    });
+    hub.terminate();
+    hub.wait_end();
+    // The cleaner does not find them, because `oldest_ms` is unchanged.
+    disk.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
+
+    let hub = start();
+    for (kind, [seen, old, _]) in cursors {
+        for pattern in [format!("{kind}.a"), format!("{kind}.*")] {
+            assert_eq!(replayed(&hub, &pattern, seen), ["gap", "new"], "{pattern}");
+            assert_eq!(replayed(&hub, &pattern, old), ["new"], "{pattern}");
+        }
+    }
+}
+
+#[test]
+fn expired_messages_in_memory_give_a_gap() {
+    let cluster = hubbub_tests::Cluster::with(1, |_, hub| hub.live_only().args(["--history-age=1s"]));
+    let mut bob = cluster.client(0, Encoding::Json);
+    let [seen, _] = ["seen", "old"].map(|text| id(&bob.ask(&format!("publish ops {text}")).json()["id"]));
+    wait::until("the expiry", || crate::restart::data(&mut bob, "ops").is_empty().then_some(()));
+    assert_eq!(replayed(cluster.hub(0), "ops", seen), ["gap"]);
 }
