@@ -252,14 +252,17 @@ impl Hub {
         self.observers.iter().for_each(|observer| observer.client_closed(self, client, &info, batch));
     }
 
+    /// Returns whether data may be deleted for its age. It may not for an hour after the wall clock has jumped.
+    pub fn may_expire(&self, now: Now) -> bool {
+        self.channels.history.clock.lock().is_steady(now)
+    }
+
     /// Returns the time before which the messages of a channel have expired, in milliseconds since the Unix epoch.
     pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
         let default = Some(self.limits.history_age_s as u64);
         let seconds = self.channels.retention(channel).map_or(default, |retention| retention.seconds);
         let age_ms = seconds.and_then(|seconds| i64::try_from(seconds.saturating_mul(1000)).ok());
-        age_ms
-            .filter(|_| self.channels.history.clock.lock().is_steady(now))
-            .map_or(i64::MIN, |ms| now.unix_ms - ms)
+        age_ms.filter(|_| self.may_expire(now)).map_or(i64::MIN, |ms| now.unix_ms - ms)
     }
 
     /// Publishes an event about this server.

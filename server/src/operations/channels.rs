@@ -2,7 +2,7 @@
 
 use super::context::{gather, in_parts, moment, when_known, Asker, Call, Caller, Outcome, Result};
 use super::groups::{self, terms};
-use super::replay::{not_for_groups, Replay, Start};
+use super::replay::{Replay, Start};
 use super::{transfer, Server};
 use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
@@ -104,34 +104,30 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
         None => None,
     };
     let terms = terms(call.command, group.is_some())?;
-    let cursor = call.command.text("since").ok().flatten().and_then(|text| text.parse::<Cursor>().ok());
-    let since = match cursor.filter(|cursor| cursor.position.is_some()) {
-        Some(cursor) => Some(Since::AfterId(cursor.id)),
-        None if call.command.value("since").is_some() => {
-            Some(since(call.command, "since", call.batch.now.unix_ms)?)
-        }
-        None => None,
-    };
+    let since = start(call.command, call.batch.now.unix_ms)?;
     if let (Some(name), Some(_)) = (group.clone(), terms) {
         let keys = patterns.iter().map(|pattern| (pattern.clone(), name.clone())).collect();
-        let overtaken = cursor.and_then(|cursor| Some(cursor.id.min(MessageId::durable(cursor.position?))));
-        let since = overtaken.map(Since::AfterId).or(since);
-        return groups::open(call, keys, since, Box::new(move |asker| join(asker, patterns, group, terms)));
+        let since_ms = since.map(Start::unix_ms);
+        return groups::open(
+            call,
+            keys,
+            since_ms,
+            Box::new(move |asker| join(asker, patterns, group, terms)),
+        );
     }
-    if let Some(since) = since {
-        let since = match since {
-            _ if group.is_some() => return Err(not_for_groups()),
-            Since::AfterId(id) => Start::After(cursor.unwrap_or(id.into())),
-            Since::Time(at_ms) => Start::At(at_ms),
-            _ => return Err(not_a_seq()),
-        };
+    if since.is_some() {
+        if group.is_some() {
+            return Err(Refusal::bad_argument(
+                "since is for groups with ack=on only: the members of others share new messages",
+            ));
+        }
         let client = call.caller.client()?;
         for pattern in &patterns {
             // What it had of this subscription comes again.
             call.server.hub.channels.unsubscribe(client, pattern);
         }
         let new = patterns.into_iter().map(Subscription::to).collect();
-        return call.server.follow(call.caller, call.command.id, new, Some(since), call.batch);
+        return call.server.follow(call.caller, call.command.id, new, since, call.batch);
     }
     join(call.asker(), patterns, group, terms)
 }
@@ -169,11 +165,22 @@ fn join(
     })
 }
 
-/// The refusal for a `seq` in `since`, where messages of all servers are wanted.
-pub(super) fn not_a_seq() -> Refusal {
-    Refusal::bad_argument(
-        "since must be a message's id, a time or an age here; each server counts its own seq",
-    )
+/// Reads the argument `since` of `subscribe`.
+fn start(command: &Command<'_>, now_ms: i64) -> Result<Option<Start>> {
+    if command.value("since").is_none() {
+        return Ok(None);
+    }
+    let text = command.text("since").ok().flatten().filter(|text| text.contains('.'));
+    if let Some(cursor) = text.and_then(|text| text.parse::<Cursor>().ok()) {
+        return Ok(Some(Start::After(cursor)));
+    }
+    match since(command, "since", now_ms)? {
+        Since::AfterId(id) => Ok(Some(Start::After(id.into()))),
+        Since::Time(at_ms) => Ok(Some(Start::At(at_ms))),
+        _ => Err(Refusal::bad_argument(
+            "since must be a message's id, a time or an age here; each server counts its own seq",
+        )),
+    }
 }
 
 /// The reply to `subscribe`.

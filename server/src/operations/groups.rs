@@ -1,13 +1,12 @@
 //! The commands of consumer groups with acknowledgement. [`crate::groups`] dispatches their jobs.
 
-use super::channels::not_a_seq;
 use super::context::{ask, done, later, Call, Outcome, Result};
 use super::membership::{Join, Opening};
 use crate::access::View;
 use crate::cluster::hints::Hint;
 use crate::cluster::questions::Question;
 use hubbub_hub::groups::{unknown_delivery, GroupId, Key, OnCommit};
-use hubbub_hub::{is_servers_own, PendingCommand, Principal, Since, Terms};
+use hubbub_hub::{is_servers_own, PendingCommand, Principal, Terms};
 use hubbub_shared::access::Kind;
 use hubbub_shared::command::Command;
 use hubbub_shared::duration;
@@ -53,7 +52,7 @@ pub(super) fn terms(command: &Command<'_>, has_group: bool) -> Result<Option<Ter
 }
 
 /// Creates the groups that a `subscribe` names, if necessary, and then calls `join`.
-pub(super) fn open(call: Call<'_>, mut keys: Vec<Key>, since: Option<Since>, join: Join) -> Result<Outcome> {
+pub(super) fn open(call: Call<'_>, mut keys: Vec<Key>, since_ms: Option<i64>, join: Join) -> Result<Outcome> {
     keys.sort();
     keys.dedup();
     let Some((_, group)) = keys.first() else { return join(call.asker()) };
@@ -64,13 +63,6 @@ pub(super) fn open(call: Call<'_>, mut keys: Vec<Key>, since: Option<Since>, joi
         );
         return Err(Refusal::new(Code::BadName, message));
     }
-    let since_ms = match since {
-        None => None,
-        Some(Since::Start) => Some(0),
-        Some(Since::Time(at_ms)) => Some(at_ms),
-        Some(Since::AfterId(id)) => Some(id.unix_ms()),
-        Some(Since::AfterSeq(_)) => return Err(not_a_seq()),
-    };
     call.caller.client()?;
     for (pattern, _) in &keys {
         if is_servers_own(pattern.as_str()) || is_inbox(pattern.as_str()) {

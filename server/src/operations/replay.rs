@@ -21,7 +21,6 @@ use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,14 +52,22 @@ impl Start {
             Start::At(at_ms) => MessageId::before(at_ms),
         }
     }
+
+    /// Returns the time from which there are messages after it, in milliseconds since the Unix epoch.
+    pub(super) fn unix_ms(self) -> i64 {
+        match self {
+            Start::After(Cursor { id, position }) | Start::Exactly(Cursor { id, position }) => {
+                position.map_or(id, |position| id.min(MessageId::durable(position))).unix_ms()
+            }
+            Start::At(at_ms) => at_ms,
+        }
+    }
 }
 
 /// A subscription that is catching up.
 pub struct Replay {
     subscriptions: Vec<Subscription>,
     start: Start,
-    /// The timestamp of [`Start::At`]. Ids may be ahead of the clock, so they only give a lower bound.
-    not_before: Option<Stamp>,
     /// What the client has received, while the retention may pass it without a notice having been sent.
     unchecked: Option<Cursor>,
     /// Whether other servers may have accepted messages that the client lacks, with ids shortly before the start.
@@ -110,7 +117,6 @@ impl Replay {
         Replay {
             subscriptions,
             start,
-            not_before: if let Start::At(at_ms) = start { Some(Stamp::of(at_ms)) } else { None },
             unchecked: if let Start::After(cursor) = start { Some(cursor) } else { None },
             has_skew,
             position,
@@ -211,10 +217,7 @@ impl Replay {
             return Ok(());
         }
         if !matches!(self.start, Start::After(Cursor { position: Some(_), .. })) {
-            return Err(Refusal::new(
-                Code::Storage,
-                "the database cannot be read right now; try again later",
-            ));
+            return Err(crate::store::unreadable());
         }
         self.is_lagging = true;
         Ok(())
@@ -344,7 +347,8 @@ impl Replay {
                 }
             }
         }
-        if self.not_before.is_some_and(|start| *message.at < *start.as_str()) {
+        // Ids may be ahead of the clock, so for a time they only give a lower bound.
+        if matches!(self.start, Start::At(at_ms) if *message.at < *Stamp::of(at_ms).as_str()) {
             return false;
         }
 
@@ -460,12 +464,4 @@ pub(super) fn deliver(
     if batch.write(client, 1, |out| (format.message)(&message, number, out)) {
         hub.counters.messages_out.add(1);
     }
-}
-
-/// Returns the refusal for `since` with a group that does not acknowledge.
-pub fn not_for_groups() -> Refusal {
-    Refusal::new(
-        Code::BadArgument,
-        "since is for groups with ack=on only: the members of others share new messages",
-    )
 }

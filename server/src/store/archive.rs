@@ -6,7 +6,6 @@ use hubbub_hub::{is_servers_own, Hub, Since, Stamp};
 use hubbub_shared::encoding::{json, MessageRef, Payload};
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::{channels, retention};
@@ -39,10 +38,7 @@ impl Archive for OnDisk {
             }
             let answer = find(reader, &what, server).map_err(|error| {
                 log::error!("cannot read from the database: {error}");
-                Refusal::new(
-                    Code::Storage,
-                    "this server cannot read from its database right now; try again later",
-                )
+                super::unreadable()
             });
             Box::new(move |hub, batch| services.archive_answers(hub, question, answer, batch))
         });

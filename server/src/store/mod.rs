@@ -13,13 +13,14 @@ mod transact;
 
 pub use acl::has_acl;
 pub use archive::{import, message, time_and_place, OnDisk};
+pub use health::unreadable;
 pub use policy::{as_keep, as_retention, RetentionPolicy};
 pub use saver::as_stored;
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, ClockMonitor, CommitReceipt, Hub, Restored};
+use hubbub_hub::{memory, Batch, CommitReceipt, Hub, Restored};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -115,7 +116,7 @@ pub struct Store {
     /// Whether the database is in memory, and ends with the process.
     pub is_in_memory: bool,
     shared: Arc<Shared>,
-    clock: Arc<Mutex<ClockMonitor>>,
+    hub: Arc<Hub>,
     /// One item for each of [`Shared::reads`].
     reads: async_channel::Sender<()>,
     next_read: AtomicU64,
@@ -188,7 +189,7 @@ impl Store {
         Ok(Store {
             is_in_memory,
             shared,
-            clock: hub.channels.history.clock.clone(),
+            hub: hub.clone(),
             reads,
             next_read: AtomicU64::new(0),
             results: received,
@@ -210,15 +211,15 @@ impl Store {
         self.shared.more.notify_one();
     }
 
-    /// Returns whether data may be deleted for its age. It may not for an hour after the wall clock has jumped.
+    /// Returns [`Hub::may_expire`] for the current time.
     pub fn may_expire(&self) -> bool {
-        self.clock.lock().is_steady(hubbub_hub::Now::read())
+        self.hub.may_expire(hubbub_hub::Now::read())
     }
 
     /// Pauses expiry, as if the wall clock had jumped.
     #[cfg(test)]
     pub fn simulate_clock_jump(&self) {
-        self.clock.lock().is_steady(hubbub_hub::Now { unix_ms: 0, ..hubbub_hub::Now::read() });
+        self.hub.may_expire(hubbub_hub::Now { unix_ms: 0, ..hubbub_hub::Now::read() });
     }
 
     /// Whether there is memory for so many bytes more that wait to be written.

@@ -280,7 +280,7 @@ impl Saver {
 /// Returns which messages have expired now.
 pub(super) fn expiry(hub: &Hub) -> Expiry {
     let now = Now::read();
-    if !hub.channels.history.clock.lock().is_steady(now) {
+    if !hub.may_expire(now) {
         return Expiry::NEVER;
     }
     Expiry { now_ms: now.unix_ms, max_age_ms: hub.limits.history_age_s as i64 * 1000 }

@@ -79,7 +79,7 @@ impl Store {
             if !sender.is_canceled() {
                 let result = work(reader).map_err(|error| {
                     log::debug!("cannot read from the database: {error}");
-                    Refusal::new(Code::Storage, "the database cannot be read right now; try again later")
+                    super::unreadable()
                 });
                 let _ = sender.send(result);
             }

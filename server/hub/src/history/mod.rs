@@ -80,7 +80,7 @@ pub struct History {
     /// The limits of each channel.
     pub keep: Keep,
     /// Pauses expiry after the wall clock has jumped.
-    pub clock: Arc<Mutex<ClockMonitor>>,
+    pub(crate) clock: Mutex<ClockMonitor>,
     max_bytes: isize,
     /// Channels with a past of their own, which is dropped when there is too much.
     with_past: Mutex<Turns>,
@@ -108,7 +108,7 @@ impl History {
         History {
             log: Mutex::new(Log::new(limits.history_total_bytes - past_bytes)),
             keep: Keep { messages: limits.history_messages, bytes: limits.history_bytes },
-            clock: Arc::new(Mutex::new(ClockMonitor::new(Now::read()))),
+            clock: Mutex::new(ClockMonitor::new(Now::read())),
             max_bytes: isize::try_from(past_bytes).unwrap_or(isize::MAX),
             with_past: Mutex::new(Turns::new(|channel| &channel.past_turn)),
             past_bytes: AtomicIsize::new(0),
