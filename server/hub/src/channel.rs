@@ -125,7 +125,7 @@ impl Channel {
     /// A new channel, or one of an earlier run, which had so many messages.
     pub fn new(name: Arc<str>, created_ms: i64, base: u64, earlier: u64) -> Self {
         let remembered = Remembered::after(base);
-        let state = State { seq: base, remembered, ..State::default() };
+        let state = State { seq: base, epoch: i64::MAX, remembered, ..State::default() };
         Channel {
             name,
             created_ms,
@@ -345,9 +345,10 @@ impl Channel {
         Ok(())
     }
 
-    /// Sets the version of the metadata that its messages follow.
-    pub(crate) fn set_epoch(&self, epoch: i64) {
-        self.state.lock().epoch = epoch;
+    /// Lowers the version of the metadata that its messages follow. A new channel has none.
+    pub(crate) fn limit_epoch(&self, epoch: i64) {
+        let mut state = self.state.lock();
+        state.epoch = state.epoch.min(epoch);
     }
 
     /// Applies the deletion with this version, unless the channel is newer: drops the history, and removes the channel from

@@ -171,7 +171,7 @@ impl ChannelManager {
             let base = self.last_seq(&name).load(Ordering::Acquire);
             let mut channel = Channel::new(name, now.unix_ms, base, 0);
             // Under the entry's lock: `set_metadata` either finds the channel, or has updated the cache before.
-            channel.set_epoch(self.epoch.load(Ordering::Acquire));
+            channel.limit_epoch(self.epoch.load(Ordering::Acquire));
             let _ = self.configure(&channel);
             channel.opener = opener;
             channel.set_remote(remote);
@@ -221,6 +221,7 @@ impl ChannelManager {
         }
         let name: Arc<str> = row.name.into();
         let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages));
+        channel.limit_epoch(self.epoch.load(Ordering::Acquire));
         // It cannot be dead yet.
         let _ = self.configure(&channel);
         self.by_name.insert(name.clone(), channel.clone());
@@ -387,15 +388,13 @@ impl ChannelManager {
     }
 
     /// Makes new channels start at this version of the metadata. Call it before applying the changes up to it.
-    pub fn advance_metadata_version(&self, version: i64) {
-        self.epoch.store(version, Ordering::Release);
-    }
-
-    /// Makes all channels continue at this version of the metadata, which may be an earlier one. Visits every channel.
-    pub fn reset_metadata_version(&self, version: i64) {
-        self.advance_metadata_version(version);
-        let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
-        channels.iter().for_each(|channel| channel.set_epoch(version));
+    ///
+    /// If it is an earlier one, this visits every channel.
+    pub fn set_metadata_version(&self, version: i64) {
+        if self.epoch.swap(version, Ordering::AcqRel) > version {
+            let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
+            channels.iter().for_each(|channel| channel.limit_epoch(version));
+        }
     }
 
     /// Applies the stored state of a channel. `deleted_version` is the version of its last deletion, or 0.

@@ -1,6 +1,7 @@
 //! Commits changes to access control, and keeps this server's cache in step with the database.
 
-use super::{Barrier, Engine, POLL_INTERVAL};
+use super::poller::SYNC_TIMEOUT;
+use super::{Barrier, Engine, Refresh};
 use crate::access::records::Changes;
 use crate::access::Access;
 use crate::cluster::ServerManager;
@@ -18,8 +19,6 @@ use std::time::{Duration, Instant};
 
 /// How long a change waits for the earlier changes of this server. A guess: the database is down after that.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest wait for linked servers to enforce a change, or for the times of token use. A guess: two polls.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server stores the use of a token once in this time, in milliseconds.
 const USE_INTERVAL_MS: i64 = 60_000;
 
@@ -115,10 +114,9 @@ impl AclSync {
     /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
     /// the first link and the first [`AclSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
-        rt::spawn(self.clone().poll(engine.clone()));
         let (this, engine) = (self.clone(), engine.clone());
-        let step = move || this.clone().apply_remote(engine.clone());
-        self.barrier.get_or_init(|| Barrier::start("acl", &self.cluster, writer, step));
+        let refresh = move |why| this.clone().follow(engine.clone(), why);
+        self.barrier.get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
     }
 
     /// Takes the changes that wait for re-authorization. Dropping the result lets them continue.
@@ -165,21 +163,12 @@ impl AclSync {
         let _ = receiver.await;
     }
 
-    async fn apply_remote(self: Arc<Self>, engine: Engine) {
-        match self.refresh(&engine).await {
-            Ok(()) => self.enforced_here().await,
-            // The change is not confirmed early, because the next poll may still apply it in time.
-            Err(_) => rt::sleep(SYNC_TIMEOUT).await,
+    async fn follow(self: Arc<Self>, engine: Engine, why: Refresh) -> Result<(), Refusal> {
+        self.refresh(&engine).await?;
+        match why {
+            Refresh::Hint => self.enforced_here().await,
+            Refresh::Poll => self.save_uses(&engine),
         }
-    }
-
-    /// Updates the cache and saves the use of tokens. Never returns.
-    async fn poll(self: Arc<Self>, engine: Engine) {
-        loop {
-            let next_poll = Instant::now() + POLL_INTERVAL;
-            let _ = self.refresh(&engine).await;
-            self.save_uses(&engine);
-            rt::sleep(next_poll.saturating_duration_since(Instant::now())).await;
-        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Commits changes to channel metadata, and keeps this server's cache in step with the database.
 
-use super::{Barrier, Engine, Hint, POLL_INTERVAL};
+use super::poller::SYNC_TIMEOUT;
+use super::{Barrier, Engine, Hint};
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
@@ -9,14 +10,11 @@ use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now, Topic};
 use hubbub_shared::refusal::Refusal;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::future::Future;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
-
-/// The longest wait for other servers to apply a change: two polls, after which even one without a link has read it.
-const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
+use std::time::Instant;
 
 /// A change to one channel.
 pub enum ChannelChange {
@@ -31,10 +29,8 @@ pub struct ChannelSync {
     hub: Arc<Hub>,
     cluster: Arc<ServerManager>,
     quotas: Arc<Quotas>,
-    /// The version that the cache has, once it is loaded. Locked on the reader thread while the cache is updated.
-    version: Mutex<Option<i64>>,
-    /// Whether a read has failed since the last complete one. A failover may then have reused versions.
-    has_failed: AtomicBool,
+    /// The [`Reader::generation`] and the version that the cache has, once it is loaded. Locked while the cache is updated.
+    version: Mutex<Option<(u64, i64)>>,
     /// Makes the linked servers update their caches.
     barrier: OnceLock<Arc<Barrier>>,
 }
@@ -42,14 +38,7 @@ pub struct ChannelSync {
 impl ChannelSync {
     /// Creates it for the channels of `hub`. The first [`ChannelSync::refresh`] loads the cache.
     pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
-        ChannelSync {
-            hub,
-            cluster,
-            quotas,
-            version: Mutex::default(),
-            has_failed: AtomicBool::new(false),
-            barrier: OnceLock::new(),
-        }
+        ChannelSync { hub, cluster, quotas, version: Mutex::default(), barrier: OnceLock::new() }
     }
 
     /// Commits the change that `plan` returns for the stored state of a channel, and returns that earlier state.
@@ -112,54 +101,39 @@ impl ChannelSync {
         Ok(before)
     }
 
-    /// Updates the cache from the database.
-    ///
-    /// # Errors
-    /// `storage`.
-    pub async fn refresh(self: &Arc<Self>, engine: &Engine) -> Result<(), Refusal> {
+    /// Updates the cache from the database. The future fails with `storage`.
+    pub fn refresh(
+        self: &Arc<Self>,
+        engine: &Engine,
+    ) -> impl Future<Output = Result<(), Refusal>> + Send + 'static {
         let this = self.clone();
-        let updated = engine.store.query(Tenant::default().id, move |sql| this.update(sql)).await;
-        self.has_failed.fetch_or(updated.is_err(), Ordering::Relaxed);
-        updated
+        engine.store.query(Tenant::default().id, move |sql| this.update(sql))
     }
 
     /// Starts to apply the changes of other servers: at once if they are linked, and otherwise by polling. Call it before
     /// the first link and the first [`ChannelSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
-        rt::spawn(self.clone().poll(engine.clone()));
         let (this, engine) = (self.clone(), engine.clone());
-        let step = move || this.clone().apply_remote(engine.clone());
-        self.barrier.get_or_init(|| Barrier::start("channels", &self.cluster, writer, step));
+        self.barrier.get_or_init(|| {
+            Barrier::for_cache("channels", &self.cluster, writer, move |_| this.refresh(&engine))
+        });
     }
 
-    async fn apply_remote(self: Arc<Self>, engine: Engine) {
-        if self.refresh(&engine).await.is_err() {
-            // The change is not confirmed early, because the next poll may still apply it in time.
-            rt::sleep(SYNC_TIMEOUT).await;
-        }
-    }
-
-    async fn poll(self: Arc<Self>, engine: Engine) {
-        loop {
-            rt::sleep(POLL_INTERVAL).await;
-            let _ = self.refresh(&engine).await;
-        }
-    }
-
-    fn update(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    fn update(&self, sql: &mut dyn Reader) -> Result<(), Error> {
         let (cache, mut cached) = (&self.hub.channels, self.version.lock());
         // The version is read first: rows that are newer are applied again the next time.
-        let version = channels::version(sql)?;
+        let (version, generation) = (channels::version(sql)?, sql.generation());
+        if *cached == Some((generation, version)) {
+            return Ok(());
+        }
+
+        cache.set_metadata_version(version);
         match *cached {
-            Some(cached) if cached == version => {}
-            Some(cached) if cached < version => {
-                let changed = channels::changed_after(sql, cached)?;
-                cache.advance_metadata_version(version);
-                changed.into_iter().for_each(|channel| self.apply(channel));
+            Some(cached) if cached.0 == generation && cached.1 < version => {
+                channels::changed_after(sql, cached.1)?.into_iter().for_each(|channel| self.apply(channel));
             }
-            // The server starts, or the database has lost commits in a failover.
+            // The server starts, or the database may have lost commits and used their versions again.
             _ => {
-                cache.reset_metadata_version(version);
                 let mut stale = cache.metadata.names();
                 channels::for_each(sql, |channel| {
                     stale.remove(channel.name.as_str());
@@ -170,10 +144,7 @@ impl ChannelSync {
                 }
             }
         }
-        *cached = Some(version);
-        if self.has_failed.swap(false, Ordering::Relaxed) {
-            channels::for_each(sql, |channel| self.apply(channel))?;
-        }
+        *cached = Some((generation, version));
         Ok(())
     }
 

@@ -1,12 +1,19 @@
 //! Decides when a cache reads the database: after a hint, and at an interval in case a hint was lost.
 
-use super::{Engine, POLL_INTERVAL};
+use super::{Barrier, Engine, POLL_INTERVAL};
 use crate::cluster::hints::{Hint, HintSubscription};
+use crate::cluster::ServerManager;
+use crate::net::writer::Writer;
 use crate::rt;
 use futures::future::{select, Either};
+use hubbub_shared::refusal::Refusal;
 use std::future::Future;
 use std::pin::pin;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The longest wait for other servers to refresh a cache: two polls, after which even one without a link has done so.
+pub(super) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 
 /// Why a cache must be refreshed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,5 +53,31 @@ impl Poller {
             return Some(Refresh::Poll);
         }
         is_hinted.then_some(Refresh::Hint)
+    }
+}
+
+impl Barrier {
+    /// Starts to keep a cache in step with the database: `refresh` is the step of the barrier, and is also called at each poll.
+    pub(super) fn for_cache<F: Future<Output = Result<(), Refusal>> + Send + 'static>(
+        topic: &'static str,
+        cluster: &Arc<ServerManager>,
+        writer: &Arc<Writer>,
+        refresh: impl Fn(Refresh) -> F + Clone + Send + Sync + 'static,
+    ) -> Arc<Barrier> {
+        let poll = refresh.clone();
+        rt::spawn(async move {
+            loop {
+                let _ = futures::join!(poll(Refresh::Poll), rt::sleep(POLL_INTERVAL));
+            }
+        });
+        Barrier::start(topic, cluster, writer, move || {
+            let refreshed = refresh(Refresh::Hint);
+            async move {
+                if refreshed.await.is_err() {
+                    // The change is not confirmed early, because the next poll may still apply it in time.
+                    rt::sleep(SYNC_TIMEOUT).await;
+                }
+            }
+        })
     }
 }

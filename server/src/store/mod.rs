@@ -83,6 +83,7 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     hub.channels.history.resume(server, last_place);
     let (mut left_out, mut new_retention) = (0, Vec::new());
     let read_at = channels::version(&mut *reader)?;
+    hub.channels.set_metadata_version(read_at);
     reader.channels(&mut |row| {
         new_retention.extend(
             policy.new_retention(&row, &hub.channels.history).map(|keep| (row.name.to_owned(), keep)),

@@ -155,6 +155,10 @@ pub trait Transaction: Sql {
 pub trait Reader: Sql + Send {
     /// Runs several statements on one consistent snapshot of the database.
     fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error>;
+    /// Returns a number that changes with each new connection, which may be to a replica that has lost commits.
+    fn generation(&self) -> u64 {
+        0
+    }
     /// Omits expired messages from the following pages, even if they are not deleted yet.
     fn set_expiry(&mut self, expiry: Expiry);
     /// Returns what was last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].

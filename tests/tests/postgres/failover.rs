@@ -5,7 +5,7 @@ use crate::order::compare;
 use crate::{cluster, history, insist, keyed, on, promises, subscriber, Load, Running};
 use hubbub_tests::postgres::Postgres;
 use hubbub_tests::process::Process;
-use hubbub_tests::{hub, hubbub, Encoding};
+use hubbub_tests::{hub, hubbub, wait, Encoding};
 use std::thread;
 
 /// Processes are killed here, not machines, and a busy disk is not to decide a test.
@@ -123,4 +123,36 @@ fn subscribers_go_on_after_an_asynchronous_replica_has_lost_messages() {
     assert_eq!(insist(&mut bob, "new"), 3, "a number is not used again");
     assert_eq!([0; 3].map(|_| eve.event().get("data").clone()), ["safe", "lost", "new"]);
     assert_eq!(history(&hub, "logs.shop"), ["safe", "new"]);
+}
+
+#[test]
+fn caches_follow_a_replica_that_has_used_lost_versions_again() {
+    let Some((mut primary, replica, url)) = pair() else { return };
+    let alpha = on(&url, hub::builder().name("alpha")).start();
+    let end = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
+    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{end}'"));
+    replica.set("primary_conninfo = ''");
+    replica.wait_for("postgres", "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)");
+
+    // Each database gets one change of the channels, one of the groups, and one of the ACLs.
+    let change = |hub: &hubbub_tests::Hub, name: &str| {
+        let mut operator = hub.operator();
+        for line in ["create NAME about-NAME", "subscribe jobs group=NAME ack=on", "allow everyone NAME read"]
+        {
+            operator.ask(&line.replace("NAME", name)).ok();
+        }
+    };
+    change(&alpha, "lost");
+    replica.promote();
+    change(&on(&replica.url("postgres"), hub::builder().name("beta")).start(), "survivor");
+    primary.kill();
+
+    let mut operator = alpha.operator();
+    let mut has = |line: &str, text: &str| operator.ask(line).whole().to_string().contains(text);
+    wait::until("the topics", || {
+        (has("channels", "about-survivor") && !has("channels", "about-lost")).then_some(())
+    });
+    for list in ["groups", "access"] {
+        wait::until(list, || (has(list, "survivor") && !has(list, "lost")).then_some(()));
+    }
 }

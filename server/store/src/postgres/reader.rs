@@ -12,6 +12,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 pub struct PostgresReader {
     address: Address,
     connection: Option<Connection>,
+    generation: u64,
     failed: Option<Instant>,
     expiry: Expiry,
     server: i32,
@@ -19,7 +20,14 @@ pub struct PostgresReader {
 
 impl PostgresReader {
     pub fn new(address: Address, server: i32) -> PostgresReader {
-        PostgresReader { address, connection: None, failed: None, expiry: Expiry::NEVER, server }
+        PostgresReader {
+            address,
+            connection: None,
+            generation: 0,
+            failed: None,
+            expiry: Expiry::NEVER,
+            server,
+        }
     }
 
     fn connection(&mut self) -> Result<&mut Connection, Error> {
@@ -27,6 +35,7 @@ impl PostgresReader {
         if self.connection.is_none() && self.failed.is_none_or(|at| at.elapsed() > AGAIN) {
             self.connection =
                 Some(Connection::open(&self.address).inspect_err(|_| self.failed = Some(Instant::now()))?);
+            self.generation += 1;
         }
         self.connection.as_mut().ok_or_else(|| Error::new(Kind::Away, "there is no connection to PostgreSQL"))
     }
@@ -48,6 +57,10 @@ impl Reader for PostgresReader {
         connection.script("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
         let result = work(connection);
         result.and(connection.script("ROLLBACK"))
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation
     }
 
     fn set_expiry(&mut self, expiry: Expiry) {

@@ -87,12 +87,14 @@ pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChanne
     sql.query(select!("version <> 0 AND version > $1"), &[&version])?.iter().map(decode).collect()
 }
 
-/// Calls `each` for all channels that are permanent or durable.
+/// Calls `each` for all channels that are permanent or durable, or were deleted.
 pub fn for_each(sql: &mut dyn Sql, mut each: impl FnMut(StoredChannel)) -> Result<(), Error> {
     let mut after = 0_i64;
     loop {
-        let rows =
-            sql.query(select!("(stays OR kept) AND id > $1 ORDER BY id LIMIT $2"), &[&after, &PAGE])?;
+        let rows = sql.query(
+            select!("(stays OR kept OR deleted_version > 0) AND id > $1 ORDER BY id LIMIT $2"),
+            &[&after, &PAGE],
+        )?;
         let Some(last) = rows.last() else { return Ok(()) };
         after = last.get(12)?;
         for row in &rows {

@@ -1,6 +1,6 @@
 //! Consumer groups with acknowledgement. Each has one [`queue`], whose id is also the id of the group.
 //!
-//! Servers cache the groups. Every change increments [`version`] under [`super::lock_hub`], so one read validates a cache.
+//! Servers cache the groups. Every change replaces [`version`] under [`super::lock_hub`], so one read validates a cache.
 
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
@@ -272,7 +272,8 @@ pub fn advance_backfill(sql: &mut dyn Sql, backfill: &Backfill, after: Option<u6
 }
 
 fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
-    sql.execute("UPDATE hub SET groups_version = groups_version % 2000000000 + 1", &[]).map(drop)
+    // Not a counter: after a failover that has lost commits, a version must not name other groups than before.
+    sql.execute("UPDATE hub SET groups_version = (groups_version + now_ms()) % 2000000000 + 1", &[]).map(drop)
 }
 
 fn decode(row: &Row) -> Result<Group, Error> {
