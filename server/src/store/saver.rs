@@ -7,7 +7,7 @@ use super::Then;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, Past, SysEvent, Unsaved};
 use hubbub_store::repository::{history, retention};
-use hubbub_store::{Adds, Database, Durability, Error, Expiry, Kind, Record, Transaction};
+use hubbub_store::{Adds, Budget, Database, Durability, Error, Expiry, Kind, Record, Transaction};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -144,7 +144,9 @@ impl Saver {
         }
 
         let sweep = self.unswept.take_if(|_| self.next_sweep <= started);
-        let sweep = sweep.map(|_| self.hub.limits.history_disk_bytes as u64);
+        let limits = &self.hub.limits;
+        let sweep =
+            sweep.map(|_| Budget { bytes: limits.history_disk_bytes as u64, channels: limits.max_channels });
         let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
         let now = Instant::now();
         if sweep.is_some() {
@@ -216,10 +218,18 @@ impl Saver {
         let name = |(channel, _): &(Arc<Channel>, Unsaved)| channel.name.to_string();
         let add = |channel| Adds { channel, keys: Vec::new() };
         let adds: Vec<Adds> = channels.iter().map(name).map(add).collect();
+        let is_spilled = |(channel, unsaved): &(Arc<Channel>, Unsaved)| {
+            unsaved.is_gone && !channel.is_discarded.load(Ordering::Relaxed)
+        };
         self.transact(Durability::Soon, &adds, |transaction| {
-            channels
-                .iter()
-                .try_for_each(|(channel, unsaved)| save(transaction, channel, unsaved, is_trickle, &hub))
+            let is_full = channels.iter().any(is_spilled)
+                && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
+            for (channel, unsaved) in channels {
+                // An eviction for lack of memory keeps the stored history only if the database has room for the channel.
+                channel.is_discarded.fetch_or(is_full && unsaved.is_gone, Ordering::Relaxed);
+                save(transaction, channel, unsaved, is_trickle, &hub)?;
+            }
+            Ok(())
         })?;
         let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.new.as_deref());
         *self.unswept.get_or_insert(0) += saved.map(Past::memory).sum::<usize>();
@@ -342,5 +352,46 @@ pub fn as_stored<'a>(seq: u64, origin: &'a str, record: &'a hubbub_hub::Record<'
         payload: item.payload,
         headers: item.headers,
         reply: item.reply.as_deref(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use hubbub_hub::Metadata;
+    use hubbub_shared::limits::Limits;
+    use hubbub_store::Sqlite;
+
+    #[test]
+    fn channels_that_are_evicted_for_memory_keep_their_rows_up_to_the_limit() {
+        let hub = Arc::new(Hub::new(
+            "alpha",
+            "alpha-1",
+            Limits { max_channels: 4, ..Limits::default() },
+            Vec::new(),
+        ));
+        hub.channels.history.resume(7, 0);
+        let mut saver =
+            Saver::new(Box::new(Sqlite::in_memory(1 << 24).unwrap()), &hub, async_channel::unbounded().0);
+        for n in 0..9 {
+            let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
+            hub.channels.history.note_changed(&channel);
+            saver.save_all();
+            channel.retire(true, &Default::default());
+            hub.channels.history.note_changed(&channel);
+            // This removes a retired channel.
+            hub.channels.set_metadata(&channel.name, Metadata::default(), 0, Now::read());
+            saver.save_all();
+        }
+
+        let mut names = Vec::new();
+        saver
+            .database
+            .reader()
+            .unwrap()
+            .channels(&mut |channel| names.push(channel.name.to_owned()))
+            .unwrap();
+        assert_eq!(names, ["c0", "c1", "c2", "c3"]);
     }
 }

@@ -42,7 +42,7 @@ pub use error::{Error, Kind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
 pub use postgres::{Address, Postgres};
-pub use repository::retention::Expiry;
+pub use repository::retention::{Budget, Expiry};
 pub use sql::{Param, Row, Sql, ToParam, Value};
 pub use sqlite::{check, Report, Sqlite, SqliteReader};
 pub use traits::{Adds, Database, Durability, Promise, Range, Reader, Transaction, Watch};

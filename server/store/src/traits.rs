@@ -2,7 +2,7 @@
 //! several.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Channel, ChannelState, Error, Expiry, Record, Sql, Taken};
+use crate::{Budget, Channel, ChannelState, Error, Expiry, Record, Sql, Taken};
 use std::time::Duration;
 
 /// What a commit survives.
@@ -61,9 +61,9 @@ pub trait Database: Send {
     /// Returns whether there is more to do: call it again then.
     ///
     /// With a `budget`, it also scans all channels, and this and the following calls delete the oldest messages of those that
-    /// are too large: of durable ones beyond their byte limit, and of the largest others until all these together take at most
-    /// `budget` bytes on disk.
-    fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error>;
+    /// are too large: of durable ones beyond their byte limit, and of the largest others until all these together are within the
+    /// budget.
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, most: usize) -> Result<bool, Error>;
     /// Returns whether the disk had next to no room for messages at the last transaction, as far as that is known.
     fn is_nearly_full(&self) -> bool {
         false

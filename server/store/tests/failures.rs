@@ -48,7 +48,7 @@ fn child_that_appends() {
         let (place, seq) = append(&mut database, durability, &"x".repeat(count % 3000)).unwrap();
         writeln!(out, "committed {place} {seq}").unwrap();
         if count % 100 == 99 {
-            database.clean(hubbub_store::Expiry::NEVER, Some(u64::MAX), 1000).unwrap();
+            database.clean(hubbub_store::Expiry::NEVER, Some(hubbub_store::Budget::UNLIMITED), 1000).unwrap();
         }
     }
 }

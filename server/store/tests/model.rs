@@ -258,7 +258,7 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
 }
 
 fn clean(database: &mut Sqlite, now_ms: i64, most: usize) {
-    let mut budget = Some(u64::MAX);
+    let mut budget = Some(hubbub_store::Budget::UNLIMITED);
     while database.clean(hubbub_store::Expiry { now_ms, max_age_ms: i64::MAX }, budget.take(), most).unwrap()
     {
     }

@@ -2,7 +2,7 @@
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::{Adds, Database, Durability, Expiry, Payload, Range, Reader, Record};
+use hubbub_store::{Adds, Budget, Database, Durability, Expiry, Payload, Range, Reader, Record};
 use hubbub_tests::{on_every_store, wait, Disk, Encoding};
 use std::cell::Cell;
 
@@ -11,6 +11,7 @@ on_every_store!(
     pages_are_full_and_complete_however_messages_are_spread,
     messages_expire_by_their_timestamps,
     the_budget_evicts_from_the_largest_non_durable_channels,
+    empty_channels_make_room_near_the_limit,
     a_server_retains_by_its_options,
 );
 
@@ -117,7 +118,7 @@ fn pages_are_full_and_complete_however_messages_are_spread(disk: &Disk) {
     }
 }
 
-fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<u64>) {
+fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<Budget>) {
     while database.clean(expiry, budget.take(), 3).unwrap() {}
 }
 
@@ -187,10 +188,25 @@ fn the_budget_evicts_from_the_largest_non_durable_channels(disk: &Disk) {
     // A message counts 101 bytes.
     let stored =
         || disk.sql("SELECT channel, count(*), min(seq) FROM history GROUP BY channel ORDER BY channel");
-    clean(&mut *database, Expiry::NEVER, Some(75 * 101));
+    clean(&mut *database, Expiry::NEVER, Some(Budget { bytes: 75 * 101, ..Budget::UNLIMITED }));
     assert_eq!(stored(), ["durable|90|5", "large|40|145", "medium|30|95", "small|5|0"]);
-    clean(&mut *database, Expiry::NEVER, Some(25 * 101));
+    clean(&mut *database, Expiry::NEVER, Some(Budget { bytes: 25 * 101, ..Budget::UNLIMITED }));
     assert_eq!(stored(), ["durable|90|5", "large|10|175", "medium|10|115", "small|5|0"]);
+}
+
+fn empty_channels_make_room_near_the_limit(disk: &Disk) {
+    let mut database = disk.open("alpha");
+    save(&mut *database, &(0..8).map(|seq| (format!("c{seq}"), record(seq))).collect::<Vec<_>>());
+    disk.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
+    clean(&mut *database, Expiry { now_ms: NOW_MS + 7, max_age_ms: 1 }, None);
+
+    let mut names = |channels| {
+        clean(&mut *database, Expiry::NEVER, Some(Budget { channels, ..Budget::UNLIMITED }));
+        disk.sql("SELECT name FROM channel ORDER BY name").join(" ")
+    };
+    assert_eq!(names(100), "c0 c1 c2 c3 c4 c5 c6 c7");
+    assert_eq!(names(8), "c0 c3 c4 c5 c6 c7");
+    assert_eq!(names(1), "c0 c6 c7");
 }
 
 fn a_server_retains_by_its_options(disk: &Disk) {

@@ -19,7 +19,7 @@ mod watch;
 pub use address::Address;
 
 use crate::repository::retention::Cleaner;
-use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
+use crate::{Adds, Budget, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
 use connection::Connection;
 use reader::PostgresReader;
 use std::collections::HashMap;
@@ -158,7 +158,7 @@ impl Database for Postgres {
         Ok(())
     }
 
-    fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error> {
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, most: usize) -> Result<bool, Error> {
         // After an error, the plan is dropped.
         let (server, mut cleaner) = (self.server, std::mem::take(&mut self.cleaner));
         cleaner.sweep = budget.or(cleaner.sweep);

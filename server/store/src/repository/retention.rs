@@ -60,6 +60,27 @@ impl Expiry {
     pub const NEVER: Expiry = Expiry { now_ms: 0, max_age_ms: i64::MAX };
 }
 
+/// The limits of all non-durable channels together.
+#[derive(Debug, Clone, Copy)]
+pub struct Budget {
+    /// The bytes of their messages on disk.
+    pub bytes: u64,
+    /// The number of channels. Near it, the rows of empty ones are deleted.
+    pub channels: usize,
+}
+
+impl Budget {
+    /// Limits nothing.
+    pub const UNLIMITED: Budget = Budget { bytes: u64::MAX, channels: usize::MAX };
+}
+
+/// Returns whether the database has the rows of more than `max` channels.
+pub fn exceeds_channels(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
+    // Counting is slow, and ids are an upper bound.
+    let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1 THEN (SELECT count(*) FROM channel) > $1 ELSE false END";
+    sql.query_one(select, &[&max])?.get(0)
+}
+
 /// Deletes the oldest messages of a non-durable channel until it is within `limits`: a number of messages, and their bytes.
 ///
 /// Waits until it exceeds one by a quarter, because deleting many at once changes half as many pages.
@@ -89,8 +110,8 @@ pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
     keys: KeyExpiry,
-    /// The disk budget in bytes, if a sweep is pending.
-    pub sweep: Option<u64>,
+    /// The budget, if a sweep is pending.
+    pub sweep: Option<Budget>,
     /// The channels that the last sweep has found too large. Non-durable ones are ordered by size, the largest first.
     oversized: VecDeque<i64>,
     /// The size to which non-durable channels shrink, until `excess` bytes are freed.
@@ -110,7 +131,7 @@ impl Cleaner {
     fn clean_messages(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
-            purge_channels(sql, expiry.now_ms)?;
+            purge_channels(sql, expiry.now_ms, budget.channels)?;
             self.plan(sql, budget)?;
         }
 
@@ -153,14 +174,14 @@ impl Cleaner {
     }
 
     /// Scans all channels for those that are too large.
-    fn plan(&mut self, sql: &mut dyn Sql, budget: u64) -> Result<(), Error> {
+    fn plan(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
         let durable = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
         self.oversized =
             sql.query(durable, &[&MAX_SWEPT])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
 
         let total = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
             WHERE NOT kept AND name IS NOT NULL";
-        self.excess = sql.query_one(total, &[&DISK.1])?.get::<u64>(0)?.saturating_sub(budget) as i64;
+        self.excess = sql.query_one(total, &[&DISK.1])?.get::<u64>(0)?.saturating_sub(budget.bytes) as i64;
         if self.excess == 0 {
             return Ok(());
         }
@@ -219,8 +240,18 @@ impl Cleaner {
     }
 }
 
-/// Deletes the empty rows of channels that were deleted long ago.
-fn purge_channels(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
+/// Deletes the empty rows of channels that were deleted long ago, and beyond three quarters of `max` those unused for longest.
+fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<(), Error> {
+    let max = max - max / 4;
+    if exceeds_channels(sql, max)? {
+        let excess = sql.query_one("SELECT count(*) FROM channel", &[])?.get::<usize>(0)?.saturating_sub(max);
+        let delete = "DELETE FROM channel WHERE id IN (
+            SELECT id FROM channel WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
+                AND id NOT IN (SELECT channel FROM staged_message)
+            ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)";
+        sql.execute(delete, &[&excess.min(MAX_SWEPT)])?;
+    }
+
     let delete = "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
         AND messages = 0 AND NOT stays AND NOT kept";
     sql.execute(delete, &[&(now_ms - DELETED_MS)]).map(drop)

@@ -8,7 +8,7 @@ use super::space::Purpose;
 use super::transaction::Memory;
 use super::{staging, SqliteReader, SqliteTransaction};
 use crate::repository::retention::Cleaner;
-use crate::{Adds, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
+use crate::{Adds, Budget, Database, Durability, Error, Expiry, Kind, Reader, Transaction, Watch};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
@@ -260,7 +260,7 @@ impl Database for Sqlite {
         finished.map_err(|error| self.memory.files.explain(error))
     }
 
-    fn clean(&mut self, expiry: Expiry, budget: Option<u64>, most: usize) -> Result<bool, Error> {
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, most: usize) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
         // After an error, the plan is dropped.
         let mut cleaner = std::mem::take(&mut self.cleaner);
