@@ -17,7 +17,7 @@ use crate::remote::{self, Remote, RemoteShares, Share};
 use crate::tail::Tail;
 use crate::time::Now;
 use dashmap::DashMap;
-use hubbub_shared::limits::{Limits, MAX_GROUPS};
+use hubbub_shared::limits::{Limits, MAX_GROUPS, MAX_KEPT_CHANNELS};
 use hubbub_shared::names::{channel_str, is_dead, is_hubs_own, is_inbox, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
@@ -128,7 +128,7 @@ impl ChannelManager {
             subscriptions: AtomicU64::new(0),
             remote: DashMap::default(),
             interest: InterestLog::default(),
-            metadata: MetadataCache::default(),
+            metadata: MetadataCache::new(limits.max_channels.min(MAX_KEPT_CHANNELS)),
             epoch: AtomicI64::new(0),
             max_channels: limits.max_channels,
         }
@@ -384,7 +384,12 @@ impl ChannelManager {
 
     /// Returns the retention of a channel, or `None` unless it is durable.
     pub fn retention(&self, name: &str) -> Option<Retention> {
-        self.metadata.retention(name).or_else(|| self.history.rule(name))
+        self.metadata.retention(name, self.history.rule(name))
+    }
+
+    /// Returns the retention that a channel gets with its first durable message.
+    pub fn rule(&self, name: &str) -> Option<Retention> {
+        self.history.rule(name).or_else(|| self.metadata.adopted_rule(name))
     }
 
     /// Makes new channels start at this version of the metadata. Call it before applying the changes up to it.

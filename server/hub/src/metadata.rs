@@ -4,6 +4,7 @@
 
 use crate::channel::Retention;
 use crate::quota::Lease;
+use hubbub_shared::names::{is_inbox, Pattern};
 use parking_lot::RwLock;
 use std::collections::{HashMap, HashSet};
 
@@ -32,16 +33,52 @@ pub struct Topic {
 }
 
 /// The metadata of the channels that are permanent, or whose retention does not follow from a rule.
-#[derive(Default)]
+///
+/// A `--keep` rule that this server lacks may have made any number of channels durable. When these no longer fit, the cache
+/// adopts the rule instead.
 pub struct MetadataCache(RwLock<Entries>);
 
 #[derive(Default)]
 struct Entries {
     by_name: HashMap<Box<str>, Metadata>,
     permanent: usize,
+    /// The limit on the entries that are not permanent.
+    capacity: usize,
+    stored_rules: Vec<(Pattern, Retention)>,
+    adopted_rules: Vec<(Pattern, Retention)>,
+}
+
+impl Entries {
+    /// Returns whether an adopted rule covers a channel. Adopts one if the cache is full.
+    fn adopts_rule_for(&mut self, name: &str) -> bool {
+        if covering(&self.adopted_rules, name).is_some() {
+            return true;
+        }
+        let is_full = self.by_name.len() - self.permanent >= self.capacity;
+        let Some(rule) = covering(&self.stored_rules, name).filter(|_| is_full) else { return false };
+        log::warn!(
+            "adopting the --keep rule for {} from the database: it has too many channels to list",
+            rule.0
+        );
+        self.adopted_rules.push(rule.clone());
+        true
+    }
+}
+
+fn covering<'a>(rules: &'a [(Pattern, Retention)], name: &str) -> Option<&'a (Pattern, Retention)> {
+    rules.iter().find(|(pattern, _)| pattern.matches(name) && !is_inbox(name))
 }
 
 impl MetadataCache {
+    pub(crate) fn new(capacity: usize) -> MetadataCache {
+        MetadataCache(RwLock::new(Entries { capacity, ..Entries::default() }))
+    }
+
+    /// Sets the `--keep` rules that any server has stored, the latest first.
+    pub fn set_stored_rules(&self, rules: Vec<(Pattern, Retention)>) {
+        self.0.write().stored_rules = rules;
+    }
+
     /// Returns whether a channel exists until it is deleted.
     pub fn is_permanent(&self, name: &str) -> bool {
         self.0.read().by_name.get(name).is_some_and(|metadata| metadata.is_permanent)
@@ -62,16 +99,24 @@ impl MetadataCache {
         self.0.read().by_name.keys().cloned().collect()
     }
 
-    pub(crate) fn retention(&self, name: &str) -> Option<Retention> {
-        self.0.read().by_name.get(name)?.retention
+    /// Returns the retention of a channel. `rule` is that of this server's own rules.
+    pub(crate) fn retention(&self, name: &str, rule: Option<Retention>) -> Option<Retention> {
+        let stored = self.0.read().by_name.get(name).map(|metadata| metadata.retention);
+        stored.map_or_else(|| rule.or_else(|| self.adopted_rule(name)), |stored| stored.or(rule))
+    }
+
+    pub(crate) fn adopted_rule(&self, name: &str) -> Option<Retention> {
+        covering(&self.0.read().adopted_rules, name).map(|(_, retention)| *retention)
     }
 
     /// Replaces an entry. `rule` is the retention that the channel has without one.
     pub(crate) fn set(&self, name: &str, metadata: Metadata, rule: Option<Retention>) {
         let entries = &mut *self.0.write();
-        entries.permanent += usize::from(metadata.is_permanent);
         // A rule may cover any number of channels, which must not take memory.
-        let old = if metadata.is_permanent || metadata.retention.or(rule) != rule {
+        let is_needed =
+            metadata.is_permanent || metadata.retention.or(rule) != rule && !entries.adopts_rule_for(name);
+        entries.permanent += usize::from(metadata.is_permanent);
+        let old = if is_needed {
             entries.by_name.insert(name.into(), metadata)
         } else {
             entries.by_name.remove(name)

@@ -181,7 +181,7 @@ pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> 
             if pattern.as_ref().is_none_or(|pattern| pattern.matches(&channel.name))
                 && view.shows(About::Channel, &channel.name)
             {
-                let durable = hub.channels.retention(&channel.name);
+                let durable = hub.channels.retention(&channel.name).filter(|_| channel.is_durable());
                 let row = ChannelInfo {
                     name: channel.name.to_string(),
                     topic: hub.channels.metadata.topic(&channel.name).map(|t| t.text).unwrap_or_default(),

@@ -5,7 +5,7 @@ use super::{Barrier, Engine, Hint};
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
-use crate::store::as_retention;
+use crate::store::{as_retention, stored_rules};
 use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now, Topic};
 use hubbub_shared::refusal::Refusal;
@@ -127,6 +127,7 @@ impl ChannelSync {
             return Ok(());
         }
 
+        cache.metadata.set_stored_rules(stored_rules(sql)?);
         cache.set_metadata_version(version);
         match *cached {
             Some(cached) if cached.0 == generation && cached.1 < version => {

@@ -251,7 +251,7 @@ impl Job for Durable {
         let name = &self.channel.name;
         if !transaction.channel_state(name)?.is_durable {
             // Otherwise a server without the rule would take the channel for an ordinary one, and trim it.
-            if let Some(rule) = hub.channels.history.rule(name) {
+            if let Some(rule) = hub.channels.rule(name) {
                 channels::set_retention(transaction, &[(name, as_keep(rule))], i64::MAX)?;
             }
         }

@@ -14,7 +14,7 @@ mod transact;
 pub use acl::has_acl;
 pub use archive::{import, message, time_and_place, OnDisk};
 pub use health::unreadable;
-pub use policy::{as_keep, as_retention, RetentionPolicy};
+pub use policy::{as_keep, as_retention, stored_rules, RetentionPolicy};
 pub use saver::as_stored;
 
 use crate::data_dir::{Flag, Marker};

@@ -5,7 +5,7 @@
 use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::channels;
-use hubbub_store::{Adds, Channel, Database, Durability, Error, Keep};
+use hubbub_store::{Adds, Channel, Database, Durability, Error, Keep, Sql};
 use std::collections::HashMap;
 
 /// The prefix of their keys.
@@ -114,6 +114,20 @@ pub fn as_keep(Retention { seconds, bytes }: Retention) -> Keep {
 /// Converts a stored retention.
 pub fn as_retention(Keep { ms, bytes }: Keep) -> Retention {
     Retention { seconds: ms.map(|ms| ms / 1000), bytes }
+}
+
+/// Returns all `--keep` rules that any server ever had, the latest first.
+pub fn stored_rules(sql: &mut dyn Sql) -> Result<Vec<(Pattern, Retention)>, Error> {
+    let parse = |key: &str| {
+        let (pattern, limits) = key.strip_prefix("policy/keep/")?.rsplit_once('=')?;
+        let (seconds, bytes) = limits.split_once('/')?;
+        Some((
+            Pattern::parse(pattern).ok()?,
+            Retention { seconds: seconds.parse().ok(), bytes: bytes.parse().ok() },
+        ))
+    };
+    let rows = sql.query("SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC", &[])?;
+    Ok(rows.iter().filter_map(|row| parse(row.get(0).ok()?)).collect())
 }
 
 fn rule_key(pattern: &Pattern, Retention { seconds, bytes }: Retention) -> String {

@@ -11,6 +11,7 @@ on_every_store!(
     an_explicit_change_replaces_a_stored_retention,
     an_omitted_history_limit_keeps_its_stored_value,
     a_channel_beyond_the_channel_limit_stays_durable,
+    a_server_adopts_a_missing_rule_whose_channels_it_cannot_cache,
     all_dead_letters_survive_a_kill,
     dead_letters_have_a_configurable_retention,
 );
@@ -92,6 +93,17 @@ fn a_channel_beyond_the_channel_limit_stays_durable(disk: &Disk) {
     run(disk, &[], &["create z keep=9h", "publish z 1", "publish z 2"]);
     run(disk, &["--max-channels", "2", "--history-messages", "1"], &["publish z 3"]);
     assert_eq!(stored_messages(disk, "z"), 3);
+}
+
+fn a_server_adopts_a_missing_rule_whose_channels_it_cannot_cache(disk: &Disk) {
+    let publishes: Vec<_> = (0..30).map(|n| format!("publish audit.{n} x")).collect();
+    run(disk, &["--keep", "audit.>=9h"], &publishes.iter().map(String::as_str).collect::<Vec<_>>());
+    run(disk, &["--max-channels", "100"], &["publish audit.plain x"]);
+    assert_eq!(durable_channels(disk).len(), 30);
+
+    run(disk, &["--max-channels", "20"], &["publish audit.29 y", "publish audit.new x", "publish other x"]);
+    assert_eq!(disk.sql("SELECT count(*) FROM message WHERE server = 0"), ["32"]);
+    assert_eq!(durable_channels(disk)[30..], ["audit.new|9"]);
 }
 
 /// Publishes jobs to a non-durable channel and rejects each one. Returns a subscriber of the dead letters.
