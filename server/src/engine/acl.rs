@@ -1,7 +1,7 @@
 //! Commits changes to access control, and keeps this server's cache in step with the database.
 
 use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Refresh};
+use super::{Barrier, Engine, Hint, Refresh};
 use crate::access::records::Changes;
 use crate::access::Access;
 use crate::cluster::ServerManager;
@@ -81,14 +81,16 @@ impl AclSync {
                 };
                 let cache = access.records();
                 cache.revoke_orphans(&mut changes);
-                Ok(Ok((acl::write(sql, &cache, &changes)?, changes)))
+                let version = acl::write(sql, &cache, &changes)?;
+                Ok(Ok((version, acl::notify_admins(sql, &cache, &changes)?, changes)))
             },
-            |output| output.as_ref().is_ok_and(|(_, changes)| changes.has_acl() || changes.revokes_token()),
+            |output| output.as_ref().is_ok_and(|(.., changes)| changes.has_acl() || changes.revokes_token()),
         );
-        let (version, changes) = transaction.await??;
+        let (version, notified, changes) = transaction.await??;
         committed(&changes);
         self.cluster.access.apply(version, changes);
         drop(guard);
+        notified.into_iter().for_each(|admin| engine.hints.announce(Hint::Inbox(admin)));
 
         let barrier = self.barrier.get().expect("a server with an engine has started it");
         futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.enforced_here());

@@ -8,6 +8,7 @@ use crate::access::digest;
 use crate::cluster::lists;
 use crate::cluster::questions::{Question, DISK_DEADLINE};
 use crate::services::Answers;
+use crate::store::acl::channel_owner;
 use hubbub_hub::groups::Key;
 use hubbub_hub::{Batch, Client, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
@@ -45,7 +46,7 @@ impl Authority {
             let connection = caller.client.as_ref().map(|client| client.id).unwrap_or_default();
             format!("connection/{connection}/{:x}", server.tenant_of(caller).id)
         } else {
-            format!("account/{}", caller.principal().namespace())
+            channel_owner(caller.principal())
         };
         Authority {
             identity: Some(identity),

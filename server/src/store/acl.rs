@@ -7,8 +7,11 @@
 
 use crate::access::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
 use crate::access::{Access, AclCache};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::Principal;
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::fold;
-use hubbub_store::repository::{inbox, lock_hub, queue};
+use hubbub_store::repository::{self, channels, inbox, lock_hub, queue};
 use hubbub_store::{Database, Error, Kind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,6 +21,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 const LOG_LENGTH: i64 = 1_000;
 /// The most rows that an update reads by key, and applies under the cache's lock. A guess at a few milliseconds.
 const MAX_KEYS: usize = 2_500;
+
+/// The channels that a notification lists by name. A guess at a few lines.
+const MAX_LISTED: usize = 20;
 
 /// The keys of changed rows.
 #[derive(Default, Serialize, Deserialize)]
@@ -104,6 +110,45 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
     sql.execute(insert, &[&version.number, &version.nonce, &keys])?;
     sql.execute("DELETE FROM acl_change WHERE version <= $1", &[&(version.number - LOG_LENGTH)])?;
     Ok(version)
+}
+
+/// Returns what is stored as the owner of an account's channels.
+pub fn channel_owner(account: &Principal) -> String {
+    format!("account/{}", account.namespace())
+}
+
+/// Stores a direct message for each admin if `changes` delete an account that owns channels. Returns the recipients.
+pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Vec<String>, Error> {
+    let mut recipients = Vec::new();
+    for account in deleted(&changes.accounts).filter_map(|key| cache.account(key)) {
+        let mut names = channels::owned_by(sql, &channel_owner(&account.password_principal()))?;
+        if names.is_empty() {
+            continue;
+        }
+        if names.len() > MAX_LISTED {
+            let others = names.split_off(MAX_LISTED).len();
+            names.push(format!("and {others} more"));
+        }
+
+        let text = format!(
+            "the account {} was deleted, and its channels now belong to the admins: {}",
+            account.name,
+            names.join(" ")
+        );
+        let message = inbox::Message {
+            from: "$hub".to_owned(),
+            at_ms: repository::now_ms(sql)?,
+            payload: Payload::Text(&text).to_buf(),
+        };
+        for admin in cache.accounts().filter(|other| other.role == Role::Admin) {
+            let key = fold(&admin.name);
+            if let Some(queue) = inbox::open(sql, &key, admin.serial)? {
+                inbox::push(sql, queue, Tenant::default().id, None, &message)?;
+                recipients.push(key.into());
+            }
+        }
+    }
+    Ok(recipients)
 }
 
 /// Records that the database has had access control, or an account, and sets the welcome. Flags are never cleared.

@@ -1,6 +1,6 @@
 //! Channel metadata is committed before its reply, and every server follows the database.
 
-use crate::fixture::{account, history, login, with_admin};
+use crate::fixture::{account, history, login, token, with_admin};
 use hubbub_store::repository::channels::{self, Metadata};
 use hubbub_store::{Adds, Durability};
 use hubbub_tests::disk::Store;
@@ -11,6 +11,7 @@ on_every_store!(
     a_change_applies_on_every_server_before_its_reply,
     unsaved_messages_do_not_outlive_a_deletion_and_a_new_creation,
     ownership_and_quota_belong_to_the_account_and_survive_a_restart,
+    admins_are_notified_of_the_channels_of_a_deleted_account,
     a_server_that_has_not_seen_a_channel_protects_its_stored_messages,
 );
 
@@ -87,6 +88,29 @@ fn ownership_and_quota_belong_to_the_account_and_survive_a_restart(disk: &Disk) 
     let mut namesake = login(&hub, &account(&mut operator, "bob", "read-write=>"));
     assert_eq!(namesake.ask("delete more").code(), "not-allowed");
     operator.ask("delete more").ok();
+}
+
+fn admins_are_notified_of_the_channels_of_a_deleted_account(disk: &Disk) {
+    let hub = disk.hub().start();
+    let mut operator = with_admin(&hub);
+    operator.ask("account add zoe role=admin").ok();
+    let [bob, _] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=>"));
+    for line in ["create ops", "create builds"] {
+        login(&hub, &bob).ask(line).ok();
+    }
+
+    let online = login(&hub, &token(&mut operator, "ann"));
+    for name in ["eve", "bob"] {
+        operator.ask_object(json!({"op": "account", "action": "delete", "name": name})).ok();
+    }
+    for mut admin in [online, login(&hub, &token(&mut operator, "zoe"))] {
+        let event = admin.event();
+        assert_eq!(event.get("from"), "$hub");
+        assert_eq!(
+            event.get("data"),
+            "the account bob was deleted, and its channels now belong to the admins: builds ops"
+        );
+    }
 }
 
 fn a_server_that_has_not_seen_a_channel_protects_its_stored_messages(disk: &Disk) {

@@ -111,6 +111,16 @@ pub fn usage(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<(usize, usi
     Ok((row.get(0)?, row.get(1)?))
 }
 
+/// Returns the names of an owner's channels, in alphabetical order.
+pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
+    // A channel with an owner has a tenant, and only that has an index.
+    let select = "SELECT name FROM channel WHERE tenant IS NOT NULL AND owner = $1 AND name IS NOT NULL";
+    let mut names: Vec<String> =
+        sql.query(select, &[&owner])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    names.sort_unstable();
+    Ok(names)
+}
+
 /// Returns whether a channel has jobs, such as schedules and queued messages, or a retained message.
 pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1)
