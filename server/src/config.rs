@@ -357,6 +357,8 @@ impl Stage {
             self.take("max-subscriptions", own.max_subscriptions, count(1..=10_000_000), usize::to_string);
         let max_channels =
             self.take("max-channels", own.max_channels, count(1..=100_000_000), usize::to_string);
+        let max_job_bytes =
+            self.take("max-job-bytes", own.max_job_bytes, bytes(1..=65_536 * GIB), show_bytes);
         let history_messages =
             self.take("history-messages", own.history_messages, count(0..=10_000_000), usize::to_string);
         let history_bytes = self.take("history-bytes", own.history_bytes, bytes(0..=64 * GIB), show_bytes);
@@ -400,6 +402,7 @@ impl Stage {
             max_memory,
             max_clients,
             max_channels,
+            max_job_bytes,
             history_messages,
             history_bytes,
             history_age_s,

@@ -156,6 +156,9 @@ pub struct Limits {
     /// Channels of this server. A guess: a million and some. Over it, channels without subscribers that were not
     /// created by name are removed, those unused for longest first; if there are none: `too-many`.
     pub max_channels: usize,
+    /// Bytes of the jobs of one account's groups, which share them equally. A guess; over it, the oldest waiting jobs become
+    /// dead letters. Admins are exempt.
+    pub max_job_bytes: usize,
     /// Messages in the history of one channel. Protocol; the oldest are dropped.
     pub history_messages: usize,
     /// Bytes in the history of one channel. Protocol; the oldest are dropped.
@@ -198,6 +201,7 @@ impl Default for Limits {
             max_memory: 1 << 30,
             max_clients: 960,
             max_channels: 1 << 20,
+            max_job_bytes: 1 << 30,
             history_messages: 10_000,
             history_bytes: 4 << 20,
             history_age_s: 30 * 86_400,

@@ -163,6 +163,8 @@ options! {
         "The same for the bytes of these messages, with their headers and files";
     "max-channels" "N" ["1048576"]
         "The most channels. Beyond that, unused ones are deleted, those without messages for longest first";
+    "max-job-bytes" "BYTES" ["1GiB"]
+        "The jobs of one account's groups, which share this equally. Beyond it, the oldest become dead letters. Admins are exempt";
     "database" "BOOL" ["true"]
         "Deprecated: false means --store memory";
     "store" "URL" ["hubbub.db"]

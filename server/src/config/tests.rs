@@ -157,6 +157,7 @@ fn every_option_reports_errors_from_each_source() {
         ("user-bytes", "1x"),
         ("max-subscriptions", "0"),
         ("max-channels", "many"),
+        ("max-job-bytes", "lots"),
         ("database", "sqlite"),
         ("store", "mysql://hub:hush@db"),
         ("keep", "alerts"),

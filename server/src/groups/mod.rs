@@ -2,6 +2,7 @@
 //! backfill new groups, and remove unused ones. Every server runs them; [`crate::app`] starts them.
 
 mod dispatcher;
+mod quota;
 
 use crate::cluster::hints::Hint;
 use crate::engine::{Claimed, Consumer, Engine, Poller, POLL_INTERVAL};
@@ -64,6 +65,7 @@ impl GroupTasks {
         rt::spawn(context.clone().watch(wake_maintenance));
         rt::spawn(context.clone().maintain(maintenance));
         rt::spawn(context.clone().expire());
+        rt::spawn(context.clone().enforce_quota());
         Ok(Some(GroupTasks { context, stop, stopped }))
     }
 

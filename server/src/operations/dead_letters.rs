@@ -56,14 +56,18 @@ impl DeadLetterQuotas {
 }
 
 impl Server {
+    /// Returns the owner of a group, unless it has none or is an admin, so that no quota applies.
+    pub fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
+        group.owner().filter(|owner| !self.access.is_admin(Some(&self.access.login(owner.clone()))))
+    }
+
     /// Returns the quotas of a group's dead letters.
     ///
     /// An owner that may only read the group's channels has a small quota for all such groups. Owners whose groups have the
     /// same name share one channel of dead letters, and each gets so little of it that it cannot evict the others' letters.
     pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
         let (pattern, name) = &group.key;
-        let is_admin = |owner: &Principal| self.access.is_admin(Some(&self.access.login(owner.clone())));
-        let Some(owner) = group.owner().filter(|owner| !is_admin(owner)) else {
+        let Some(owner) = self.charged_owner(group) else {
             return DeadLetterQuotas::default();
         };
 

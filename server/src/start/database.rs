@@ -199,6 +199,7 @@ pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Resul
         ("history-age", &mut config.limits.history_age_s),
         ("history-disk-bytes", &mut config.limits.history_disk_bytes),
         ("max-channels", &mut config.limits.max_channels),
+        ("max-job-bytes", &mut config.limits.max_job_bytes),
         ("files", &mut config.web.files),
     ] {
         policy.resolve_limit(option, limit, config.explicit.contains(&option));

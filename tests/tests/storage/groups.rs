@@ -13,6 +13,7 @@ on_every_store!(
     a_repeated_key_enqueues_one_job,
     history_precedes_new_jobs_of_a_group_with_since,
     a_group_of_the_same_name_cannot_evict_dead_letters,
+    the_oldest_jobs_beyond_the_quota_become_dead_letters,
     staged_queues_of_several_servers_are_merged,
 );
 
@@ -266,6 +267,34 @@ fn accounts_cannot_use_up_the_groups_of_admins() {
     }
     assert_eq!(login(&hub, "last", "can=read=status.>").ask(&subscribe("last")).code(), "too-many");
     admin.ask(JOIN).ok();
+}
+
+fn the_oldest_jobs_beyond_the_quota_become_dead_letters(disk: &Disk) {
+    let hub = disk.hub().args(["--max-job-bytes", "70000"]).start();
+    let mut operator = hub.operator();
+    operator.ask("account add ann role=admin").ok();
+    let mut eve = login(&hub, "eve", "can=read=>");
+    for line in ["subscribe jobs group=idle ack=on", "subscribe other group=empty ack=on", "unsubscribe jobs"]
+    {
+        eve.ask(line).ok();
+    }
+    for line in [JOIN, "unsubscribe jobs", "subscribe $dead.idle"] {
+        operator.ask(line).ok();
+    }
+
+    // Half of the quota has room for three.
+    let mut publisher = hub.operator();
+    for n in 0..8 {
+        publisher.ask(&format!("publish jobs {n}{}", "x".repeat(10_000))).ok();
+    }
+    for n in 0..5 {
+        let letter = operator.event();
+        assert!(letter.get("data").as_str().unwrap().starts_with(&n.to_string()));
+        assert_eq!(letter.get("headers")["reason"], "the group has exceeded its quota of waiting jobs");
+    }
+    let waiting =
+        "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) GROUP BY name ORDER BY name";
+    assert_eq!(disk.sql(waiting), ["idle|3", "workers|8"]);
 }
 
 fn staged_queues_of_several_servers_are_merged(disk: &Disk) {

@@ -160,6 +160,36 @@ pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error
     Ok((all - leased, leased))
 }
 
+/// The due time and the id of a job, by which a queue is ordered.
+pub type JobOrder = (i64, i64);
+
+/// Returns the last `limit` jobs of a group before `before`, in descending order, with their sizes in bytes.
+pub fn job_sizes(
+    sql: &mut dyn Sql,
+    group: QueueId,
+    before: JobOrder,
+    limit: usize,
+) -> Result<Vec<(JobOrder, usize)>, Error> {
+    let select = "SELECT due_ms, id, bytes FROM job WHERE queue = $1 AND (due_ms, id) < ($2, $3)
+        ORDER BY due_ms DESC, id DESC LIMIT $4";
+    let rows = sql.query(select, &[&group, &before.0, &before.1, &limit])?;
+    rows.iter().map(|row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?))).collect()
+}
+
+/// Locks the first `limit` jobs of a group up to `until` that no member holds. Returns their leases and attempts.
+pub fn lock_waiting(
+    sql: &mut dyn Sql,
+    group: QueueId,
+    until: JobOrder,
+    limit: usize,
+) -> Result<Vec<(Lease, u32)>, Error> {
+    let select = "SELECT id, fence, attempts FROM job
+        WHERE queue = $1 AND (due_ms, id) <= ($2, $3) AND NOT (is_leased AND due_ms > now_ms())
+        ORDER BY due_ms, id LIMIT $4 FOR UPDATE SKIP LOCKED";
+    let rows = sql.query(select, &[&group, &until.0, &until.1, &limit])?;
+    rows.iter().map(|row| Ok((Lease { job: row.get(0)?, fence: row.get(1)? }, row.get(2)?))).collect()
+}
+
 /// Returns those of the groups that have a due job.
 pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueId>, Error> {
     let select = "SELECT id FROM queue

@@ -1,0 +1,87 @@
+//! Enforces `--max-job-bytes`: the oldest waiting jobs of a group that exceeds its share become dead letters.
+//!
+//! Refusing the publish instead would let a reader block the publishers of a channel. Every server runs this in the background.
+//! They agree on the jobs to keep, so two of them evict no more than one.
+
+use super::Context;
+use crate::engine::{Failure, Hint, POLL_INTERVAL};
+use crate::operations::{Result, Staged};
+use crate::rt;
+use hubbub_hub::groups::{ConsumerGroup, GroupId};
+use hubbub_hub::quota::Tenant;
+use hubbub_store::repository::groups::{self, JobOrder, DEAD_LETTER_QUEUE};
+use std::time::Duration;
+
+/// Jobs whose sizes one query reads. A guess at five milliseconds, a tenth of the pause before each query.
+const PAGE: usize = 5_000;
+const PAUSE: Duration = Duration::from_millis(50);
+/// Jobs that one transaction evicts. A guess at ten milliseconds.
+const BATCH: usize = 256;
+
+impl Context {
+    /// Checks one group after the other. Never returns.
+    pub(super) async fn enforce_quota(self) {
+        loop {
+            rt::sleep(POLL_INTERVAL).await;
+            let all = self.server.hub.groups.all();
+            let charged: Vec<_> =
+                all.iter().filter_map(|group| Some((self.server.charged_owner(group)?, group))).collect();
+            for (owner, group) in &charged {
+                let share = self.server.hub.limits.max_job_bytes
+                    / charged.iter().filter(|(other, _)| other == owner).count();
+                // After an error, the next round repeats this.
+                if let Ok(Some(last)) = self.last_excess_job(group.id, share).await {
+                    let _ = self.evict(group, last).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the last job that does not fit into `share` bytes together with the later ones.
+    async fn last_excess_job(&self, group: GroupId, share: usize) -> Result<Option<JobOrder>> {
+        let (mut before, mut total) = ((i64::MAX, i64::MAX), 0);
+        loop {
+            rt::sleep(PAUSE).await;
+            let page = self
+                .engine
+                .store
+                .query(Tenant::default().id, move |sql| groups::job_sizes(sql, group, before, PAGE))
+                .await?;
+            for &(job, bytes) in &page {
+                (before, total) = (job, total + bytes);
+                if total > share {
+                    return Ok(Some(job));
+                }
+            }
+            if page.len() < PAGE {
+                return Ok(None);
+            }
+        }
+    }
+
+    async fn evict(&self, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
+        loop {
+            let (id, name, quotas) = (group.id, group.key.1.clone(), self.server.dead_letter_quotas(group));
+            let evict = self.engine.store.transact_relaxed(move |sql| {
+                let mut staged = Vec::new();
+                for (lease, attempts) in groups::lock_waiting(sql, id, last, BATCH)? {
+                    let reason = "the group has exceeded its quota of waiting jobs".to_owned();
+                    staged.push(quotas.stage(
+                        sql,
+                        lease,
+                        &Failure { group: name.to_string(), reason, attempts },
+                    )?);
+                }
+                Ok(staged)
+            });
+            let staged = evict.await?;
+            if staged.is_empty() {
+                return Ok(());
+            }
+
+            let discarded = staged.iter().filter(|job| **job == Staged::Discarded).count();
+            log::warn!(group = &*group.key.1, evicted = staged.len(), discarded; "a group has exceeded --max-job-bytes");
+            self.engine.hints.announce(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
+        }
+    }
+}
