@@ -3,7 +3,6 @@
 
 use crate::cluster::discovery::RunDir;
 use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ANYWHERE};
-use crate::cluster::registry::{self, Registry};
 use crate::cluster::sealed::KeyRing;
 use crate::cluster::shell::{Setup, Shell};
 use crate::cluster::{joining, Member};
@@ -11,6 +10,7 @@ use crate::config::{Config, JoinAddr, StoreConfig};
 use crate::control::{self, Serving};
 use crate::data_dir::Marker;
 use crate::engine;
+use crate::engine::registry::{self, Registry};
 use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;

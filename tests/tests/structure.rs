@@ -16,13 +16,13 @@ const RULES: &[(&str, &[&str])] = &[
     ("net", &[]),
     ("services", &[]),
     ("store", &["access", "services"]),
-    ("cluster", &["access", "services", "net", "config", "store"]),
+    ("cluster", &["access", "services", "net", "config"]),
     ("engine", &["access", "cluster", "net", "store"]),
     ("operations", &["access", "services", "cluster", "store", "engine"]),
     ("protocols", &["access", "engine", "operations", "net", "config"]),
     ("groups", &["cluster", "engine", "net", "operations"]),
     ("config", &[]),
-    ("control", &["config", "cluster", "access", "store"]),
+    ("control", &["config", "cluster"]),
 ];
 
 /// One source file of a crate.

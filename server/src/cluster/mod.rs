@@ -20,7 +20,6 @@ pub mod peer;
 pub mod peer_port;
 pub mod peers;
 pub mod questions;
-pub mod registry;
 pub mod sealed;
 pub mod server_manager;
 pub mod settlement;

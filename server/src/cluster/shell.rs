@@ -70,9 +70,9 @@ pub struct Shell {
     /// The cluster's name.
     pub cluster: String,
     /// Notified when a server with the secret is not admitted. It may have registered since the last poll.
-    pub(super) unregistered: Event,
+    pub(crate) unregistered: Event,
     /// Notified after the admitted servers were read from the database.
-    pub(super) registry_read: Event,
+    pub(crate) registry_read: Event,
     node: Mutex<Node>,
     udp: Packets,
     links: Mutex<BTreeMap<u64, Arc<Peer>>>,

@@ -75,8 +75,10 @@ pub fn rotate_secret(wanted: &Finding, store: &StoreConfig, out: &mut impl Write
         Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
         None => Box::new(Sqlite::open_existing(&with_file(wanted, store)?)?),
     };
+    let mut secret = [0_u8; 32];
+    getrandom::fill(&mut secret).map_err(anyhow::Error::msg)?;
     let mut transaction = database.begin(Durability::Disk, &[])?;
-    peers::rotate_secret(&mut *transaction, &crate::access::new_token()?)?;
+    peers::rotate_secret(&mut *transaction, &secret.map(|byte| format!("{byte:02x}")).concat())?;
     transaction.commit()?;
 
     let (delay, end) = (ROTATION_DELAY.as_secs(), (ROTATION_DELAY + ROTATION_OVERLAP).as_secs());

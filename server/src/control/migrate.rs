@@ -7,7 +7,7 @@ use crate::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_
 use crate::{files, upgrade};
 use anyhow::{bail, Context};
 use hubbub_hub::Now;
-use hubbub_store::repository::peers;
+use hubbub_store::repository::{has_acl, peers};
 use hubbub_store::{Address, Copied, Database, Kind, Postgres, Sqlite, SqliteReader};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -60,7 +60,7 @@ pub fn merge(wanted: &Finding, sources: &[PathBuf], out: &mut impl Write) -> any
         upgrade::import_files(&mut database, source)?;
         Marker::new(source).set_location(&Location::Shared(home.clone()))?;
     }
-    if crate::store::has_acl(&database)? {
+    if has_acl(&database)? {
         Marker::new(&home).set(Flag::HasAcl)?;
     }
     database.finish()?;

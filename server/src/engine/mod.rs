@@ -9,6 +9,7 @@ mod group_job;
 mod inbox;
 mod poller;
 mod queue;
+pub mod registry;
 pub mod schedules;
 mod tail;
 mod timer;

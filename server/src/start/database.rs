@@ -4,10 +4,11 @@
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
 use crate::data_dir::{has_own_database, restrict_permissions, Flag, Location, Marker, SQLITE_FILE};
-use crate::store::{has_acl, RetentionPolicy};
+use crate::store::RetentionPolicy;
 use crate::upgrade;
 use anyhow::{anyhow, bail, Context};
 use hubbub_shared::run::RunFile;
+use hubbub_store::repository::has_acl;
 use hubbub_store::{Address, Database, Error, Kind, Postgres, Sqlite};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

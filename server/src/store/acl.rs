@@ -12,7 +12,7 @@ use hubbub_hub::Principal;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::fold;
 use hubbub_store::repository::{self, channels, inbox, lock_hub, queue};
-use hubbub_store::{Database, Error, Kind, Param, Reader, Row, Sql, ToParam};
+use hubbub_store::{Error, Kind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -38,13 +38,6 @@ impl Keys {
     fn len(&self) -> usize {
         self.accounts.len() + self.tokens.len() + self.rules.len() + self.bans.len()
     }
-}
-
-/// Returns whether the database ever had an account, a rule or a ban, including those that are not imported yet.
-pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
-        WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%') AND coalesce(entry, '?') NOT IN ('', '-'))";
-    database.reader()?.query_one(select, &[])?.get(0)
 }
 
 /// Fills the cache at startup. Fails with [`Kind::Damaged`] if any row is invalid.

@@ -11,7 +11,6 @@ mod policy;
 mod saver;
 mod transact;
 
-pub use acl::has_acl;
 pub use archive::{import, message, time_and_place, OnDisk};
 pub use health::unreadable;
 pub use policy::{as_keep, as_retention, stored_rules, RetentionPolicy};

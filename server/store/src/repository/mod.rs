@@ -16,11 +16,18 @@ pub mod sessions;
 
 pub use feed::Changes;
 
-use crate::{Error, Sql};
+use crate::{Database, Error, Sql};
 
 /// Excludes other servers that call this until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
     sql.query_one("SELECT origin FROM hub FOR UPDATE", &[]).map(drop)
+}
+
+/// Returns whether the database ever had an account, a rule or a ban, including those that are not imported yet.
+pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
+        WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%') AND coalesce(entry, '?') NOT IN ('', '-'))";
+    database.reader()?.query_one(select, &[])?.get(0)
 }
 
 /// Returns the database clock, in milliseconds since the Unix epoch.

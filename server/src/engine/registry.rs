@@ -1,8 +1,8 @@
 //! Discovery through the database: registers this server, and follows the others and the cluster secret.
 
-use super::sealed::KeyRing;
-use super::shell::Shell;
-use super::Member;
+use crate::cluster::sealed::KeyRing;
+use crate::cluster::shell::Shell;
+use crate::cluster::Member;
 use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
