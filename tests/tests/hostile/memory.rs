@@ -110,7 +110,7 @@ fn channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let load = "x".repeat(500);
     let publish =
         |n| json!({"op": "publish", "channel": format!("a.a.a.a.a.a.a.a.r{round}.{n}"), "data": load});
-    let refusals = refused(&mut writer, (0..40_000).map(publish));
+    let refusals = refused(&mut writer, (0..100_000).map(publish));
     (vec![reader, writer], refusals)
 }
 

@@ -44,11 +44,17 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
         bob= ok 1 message
         ",
     );
-    // A short message may still fit into a page that is in use.
-    assert_eq!(
-        hub.client(Encoding::Json).ask(&format!("publish alerts {}", "y".repeat(50_000))).code(),
-        "storage"
-    );
+    // Short messages fit until the pages that are in use are full.
+    let (mut bob, mut stored) = (hub.client(Encoding::Json), vec!["before".to_owned()]);
+    let refused = loop {
+        let text = format!("short{}", stored.len());
+        let reply = bob.ask(&format!("publish alerts {text}"));
+        if reply.whole().get("ok").is_none() {
+            break reply;
+        }
+        stored.push(text);
+    };
+    assert_eq!(refused.code(), "storage");
     std::fs::remove_file(ballast).unwrap();
     wait::until("room on the disk", || {
         hub.client(Encoding::Json).ask("publish alerts after").whole().get("ok").cloned()
@@ -58,7 +64,8 @@ fn a_full_disk_stops_kept_channels_alone_and_only_until_there_is_room() {
     let hub = hub::builder().name("alpha").data_dir(folder.path()).start();
     let history = hub.client(Encoding::Json).ask("history alerts").json()["messages"].clone();
     let data: Vec<&str> = history.as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
-    assert_eq!(data.iter().filter(|data| !data.starts_with('x')).collect::<Vec<_>>(), [&"before", &"after"]);
+    stored.push("after".to_owned());
+    assert_eq!(data.into_iter().filter(|data| !data.starts_with('x')).collect::<Vec<_>>(), stored);
     drop(hub);
     drop(disk);
 }
