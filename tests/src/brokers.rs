@@ -115,7 +115,18 @@ impl Mqtt {
     /// Publishes with QoS 1, and returns the reason code.
     #[track_caller]
     pub fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> u8 {
+        self.start_publish(topic, payload, retain);
+        self.puback()
+    }
+
+    /// Publishes with QoS 1, without waiting for `PUBACK`.
+    pub fn start_publish(&mut self, topic: &str, payload: &str, retain: bool) {
         self.socket.send(packet(0x32 | u8::from(retain), &[&text(topic), &[0, 1, 0], payload.as_bytes()]));
+    }
+
+    /// Returns the reason code of the next packet, which must be `PUBACK`.
+    #[track_caller]
+    pub fn puback(&mut self) -> u8 {
         self.expect(0x40).get(2).copied().unwrap_or(0)
     }
 

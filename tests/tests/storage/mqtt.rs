@@ -220,25 +220,57 @@ fn a_full_disk_refuses_acknowledgements_and_delivers_live() {
     wait::until("room on the disk", || (sensor.publish("state", "off", true) < REFUSED).then_some(()));
 }
 
-#[test]
-fn connected_sessions_get_messages_while_the_database_is_down() {
-    let Some(mut database) = Postgres::start(&[]) else { return };
+/// Starts two servers on PostgreSQL, and kills that. Returns a session on the first server, which has subscribed to `a`.
+/// Another one has subscribed to `b`, and is away.
+fn outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Cluster, Postgres, Mqtt)> {
+    let mut database = Postgres::start(&[])?;
     let url = database.database();
-    let cluster = Cluster::with(2, move |_, builder| builder.args(["--store", &url]));
+    let cluster = Cluster::with(2, move |_, builder| configure(builder).args(["--store", &url]));
     cluster.wait_joined();
     let (mut app, mut away) = (APP.to(cluster.hub(0)), Connect { id: "away", ..APP }.to(cluster.hub(0)));
     assert_eq!([app.subscribe("a", 1), away.subscribe("b", 1)], [1, 1]);
     away.leave();
     // This commits the end of the other connection, and brings both indexes up to date.
     app.subscribe("c", 1);
+    wait::until("the second index", || (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(()));
 
     database.kill();
+    Some((cluster, database, app))
+}
+
+#[test]
+fn connected_sessions_get_messages_while_the_database_is_down() {
+    let Some((cluster, mut database, mut app)) = outage(|builder| builder) else { return };
     for hub in cluster.hubs() {
         let mut sensor = client(hub);
-        assert_eq!([sensor.publish("a", "x", false), sensor.publish("b", "x", false)], [0, REFUSED]);
+        sensor.start_publish("a", "x", false);
         assert_eq!(app.take(), "a x");
+        assert_eq!([sensor.puback(), sensor.publish("b", "x", false)], [0, REFUSED]);
     }
     assert_eq!(client(cluster.hub(1)).subscribe("state", 0), 0);
+
+    database.restart();
+    let mut sensor = client(cluster.hub(0));
+    wait::until("a commit instead of the subscriber's PUBACK", || {
+        (sensor.publish("a", "x", false) == 0).then_some(())
+    });
+}
+
+#[test]
+fn a_message_that_is_only_in_memory_is_not_acknowledged() {
+    let Some((mut cluster, _database, mut app)) = outage(hub::Builder::default_peer_timeout) else { return };
+    let mut sensors = [0, 0, 1].map(|at| client(cluster.hub(at)));
+    for sensor in &mut sensors {
+        sensor.start_publish("a", "unacknowledged", false);
+        assert_eq!(app.message().text, "a unacknowledged");
+    }
+    assert_eq!(sensors.each_mut().map(Mqtt::puback), [REFUSED; 3]);
+
+    let [.., mut remote] = sensors;
+    remote.start_publish("a", "lost", false);
+    assert_eq!(app.message().text, "a lost");
+    cluster.kill(0);
+    assert_eq!(remote.puback(), REFUSED);
 }
 
 #[test]

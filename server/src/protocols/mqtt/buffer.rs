@@ -2,6 +2,7 @@
 //!
 //! Its lock is innermost.
 
+use super::hold::Hold;
 use super::index::Target;
 use super::message::Terms;
 use super::queue::{Entry, EntryId};
@@ -14,7 +15,6 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Instant;
 
 /// The rows in one transaction, at the most, unless one write has more. A guess at some ten milliseconds.
@@ -42,8 +42,8 @@ pub struct Run {
     pub messages: Vec<(MessageId, Terms, Draft<'static>)>,
     /// The subscriptions that get them.
     pub targets: Vec<Target>,
-    /// The publisher, if it waits for the commit.
-    pub hold: Option<Arc<PendingCommand>>,
+    /// Set if the publisher waits for the commit.
+    pub hold: Option<Hold>,
 }
 
 /// The changes to a connection's queue since the last write.
@@ -55,8 +55,6 @@ pub struct Progress {
     pub update: Vec<Entry>,
     /// Stored entries that are delivered.
     pub remove: Vec<EntryId>,
-    /// The publishers that wait for `add`.
-    pub holds: Vec<Arc<PendingCommand>>,
 }
 
 impl Progress {

@@ -7,6 +7,7 @@ mod buffer;
 mod connect;
 mod connection;
 mod filter;
+mod hold;
 mod index;
 mod message;
 mod packet;

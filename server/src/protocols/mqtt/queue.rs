@@ -1,13 +1,13 @@
 //! The messages with QoS 1 and 2 of one connection: those that are not acknowledged yet, and those that wait for that. Pure.
 
+use super::hold::Hold;
 use super::message::Delivery;
 use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
 use crate::translate::Draft;
-use hubbub_hub::{Item, PendingCommand};
+use hubbub_hub::Item;
 use hubbub_shared::message_id::MessageId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Instant;
 
 /// Memory of an entry beside its texts. A guess.
@@ -36,9 +36,9 @@ pub struct Entry {
     /// When it is stored, unless the client acknowledges it before.
     #[serde(skip)]
     pub store_at: Option<Instant>,
-    /// The publisher, who waits until it is acknowledged or stored.
+    /// Set if its publisher waits until it is acknowledged or committed.
     #[serde(skip)]
-    pub hold: Option<Arc<PendingCommand>>,
+    pub hold: Option<Hold>,
 }
 
 impl Entry {
@@ -50,6 +50,13 @@ impl Entry {
     /// The same with a copy of its message.
     pub fn with(self, channel: &str, item: &Item<'_>) -> Entry {
         Entry { message: Some(Box::new((channel.to_owned(), Draft::of(item)))), ..self }
+    }
+
+    /// Releases its [`Hold`].
+    pub fn release_hold(&self) {
+        if let Some(hold) = &self.hold {
+            hold.release();
+        }
     }
 
     /// Its size.

@@ -123,7 +123,6 @@ impl Link {
         let mut progress = Progress { remove: std::mem::take(&mut self.delivered), ..Progress::default() };
         for entry in self.queue.entries() {
             if !entry.is_stored && adds {
-                progress.holds.extend(entry.hold.take());
                 (entry.is_stored, entry.is_dirty, entry.store_at) = (true, false, None);
                 progress.add.push(entry.clone());
             } else if entry.is_stored && std::mem::take(&mut entry.is_dirty) {
@@ -262,6 +261,10 @@ impl Session {
         // A full queue of an earlier time must leave room for what comes while it is sent.
         let (bytes, max) = (link.queue.bytes(), self.server.hub.limits.max_queue);
         if bytes > 2 * max || !memory::may_hold(bytes) {
+            // A session over its quota loses new messages. Otherwise any subscriber could make the hub refuse publishers.
+            if bytes > 2 * max {
+                entry.release_hold();
+            }
             batch.pushed(&self.client, self.client.outbox.overflow());
             return;
         }
@@ -296,7 +299,8 @@ impl Session {
         match link.queue.ack(kind, packet, code) {
             Some(Acked::Done(entry)) => self.forget(link, &entry, batch),
             Some(Acked::Released(entry)) => {
-                (entry.hold, entry.is_dirty) = (None, true);
+                entry.release_hold();
+                entry.is_dirty = true;
                 self.save_by(link, batch.now.instant + WRITE_BEHIND);
             }
             None => {}
@@ -306,7 +310,7 @@ impl Session {
 
     /// Passes the progress that is due to the buffer. Most messages are acknowledged before, and never written.
     ///
-    /// While the database `is_failing`, messages stay in memory, and their publishers stop waiting.
+    /// While the database `is_failing`, messages stay in memory, and their publishers wait for the client.
     pub fn save(&self, is_failing: bool, batch: &mut Batch) {
         let (now, mut state) = (batch.now.instant, self.state.lock());
         let (Some(link), Some(fence)) = (&mut state.link, self.fence) else { return };
@@ -316,7 +320,7 @@ impl Session {
         batch.worked(STORED + link.queue.entries().count());
         if is_failing {
             for entry in link.queue.entries() {
-                entry.hold = None;
+                entry.hold.take_if(|hold| hold.expire(now));
             }
             return self.save_by(link, now + WRITE_BEHIND);
         }
@@ -400,6 +404,7 @@ impl Session {
     }
 
     fn forget(&self, link: &mut Link, entry: &Entry, batch: &Batch) {
+        entry.release_hold();
         if entry.is_stored {
             link.delivered.push(entry.id);
             self.save_by(link, batch.now.instant + WRITE_BEHIND);

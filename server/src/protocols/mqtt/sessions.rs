@@ -6,6 +6,7 @@
 
 mod commit;
 mod dispatch;
+mod relay;
 mod sync;
 mod timers;
 
@@ -25,7 +26,7 @@ use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
 use hubbub_shared::access::Kind;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::session_queue;
-use hubbub_store::repository::sessions::{self, Attach, Attached, Change, Fence, Identity};
+use hubbub_store::repository::sessions::{self, Attach, Attached, Change, Fence, Identity, SessionId};
 use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
@@ -33,8 +34,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a server waits for the others to apply a change, at least. A slow one has polled the database by then.
-const MIN_BARRIER_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The least [`Mqtt::timeout`]. A slow server has polled the database by then.
+const MIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often a connection tries to claim a session that others claim at the same time.
 const ATTACH_ATTEMPTS: usize = 3;
 
@@ -50,6 +51,7 @@ pub struct Mqtt {
     /// Mirrors [`Index::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
     has_targets: AtomicBool,
     buffer: Arc<Buffer>,
+    relayed: Mutex<relay::Requests>,
     /// Set once the tasks run. Without it, no session is persistent.
     runtime: OnceLock<Runtime>,
     log_limit: Mutex<LogLimit>,
@@ -102,6 +104,7 @@ impl Mqtt {
             index: RwLock::default(),
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
+            relayed: Mutex::default(),
             runtime: OnceLock::new(),
             log_limit: Mutex::default(),
         })
@@ -123,7 +126,8 @@ impl Mqtt {
             barrier: Barrier::start("mqtt-sessions", &self.server.cluster, writer, move || buffer.sync()),
         });
         self.start_sync().await?;
-        self.start_dispatch();
+        self.start_relay();
+        let _ = self.server.hub.publish_hook.set(self.clone());
         Ok(())
     }
 
@@ -249,13 +253,23 @@ impl Mqtt {
         self.connected.lock().get(&key).cloned()
     }
 
+    /// Returns the connection that a stored session has here.
+    fn connection_of(&self, key: Key, id: SessionId) -> Option<Arc<Session>> {
+        self.session(key).filter(|session| session.fence.is_some_and(|fence| fence.session == id))
+    }
+
     fn stored(&self, key: Key) -> Option<Arc<Stored>> {
         self.index.read().get(key).cloned()
     }
 
+    /// Returns how long to wait for another server, or for a subscriber while the database fails.
+    fn timeout(&self) -> Duration {
+        self.server.cluster.peer_timeout.max(MIN_TIMEOUT)
+    }
+
     /// Waits until the linked servers have applied what is committed.
     async fn await_servers(&self) {
-        self.runtime().barrier.wait(self.server.cluster.peer_timeout.max(MIN_BARRIER_TIMEOUT)).await;
+        self.runtime().barrier.wait(self.timeout()).await;
     }
 
     /// Takes the next fencing token of a stored session.

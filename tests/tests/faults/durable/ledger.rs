@@ -31,9 +31,6 @@ pub const SERVERS: usize = 3;
 /// For so many rounds, an item is watched for duplicates, and attachments and revocations are verified again.
 pub const RETAINED_ROUNDS: usize = 3;
 
-/// How long servers may take to notice the end of an outage, and to commit what they have buffered. A guess for a busy machine.
-const RECOVERY: Time = Time::from_secs(5);
-
 /// The kinds of items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -69,12 +66,6 @@ pub enum Fact {
     Starting {
         slot: usize,
         server: String,
-    },
-    /// A server is about to be killed.
-    Killing,
-    /// The database may fail from now on, or no longer does.
-    Outage {
-        is_over: bool,
     },
     /// The hub has acknowledged an item other than an attachment or a revocation.
     Acknowledged(Kind, u64),
@@ -159,15 +150,6 @@ pub struct Outstanding {
     pub observer: usize,
 }
 
-/// The last outage. docs/mqtt.md: messages for a connected session are then only in its server's memory.
-#[derive(Debug, Default)]
-struct Outage {
-    recovered_at: Time,
-    has_kill: bool,
-    /// The MQTT messages that were acknowledged meanwhile. They may be lost if it has a kill.
-    buffered: Vec<u64>,
-}
-
 /// The items of the last rounds.
 #[derive(Debug, Default)]
 pub struct Ledger {
@@ -177,7 +159,6 @@ pub struct Ledger {
     /// Items up to this id were dropped.
     dropped: u64,
     servers: [String; SERVERS],
-    outage: Outage,
     /// The last id that each subscriber has received of each stream.
     last: HashMap<(usize, String), u64>,
 }
@@ -187,26 +168,6 @@ impl Ledger {
     pub fn note(&mut self, at: Time, fact: &Fact) {
         if let Some(promise) = self.apply(fact) {
             self.found.push(promise, at, format!("{fact:?}"));
-        }
-        self.excuse_buffered(at, fact);
-    }
-
-    /// Stops waiting for the MQTT messages that a kill during an outage may have lost.
-    fn excuse_buffered(&mut self, at: Time, fact: &Fact) {
-        let outage = &mut self.outage;
-        let is_failing = at < outage.recovered_at;
-        match fact {
-            Fact::Outage { is_over: true } => outage.recovered_at = at + RECOVERY,
-            Fact::Outage { .. } if is_failing => outage.recovered_at = Time::MAX,
-            Fact::Outage { .. } => *outage = Outage { recovered_at: Time::MAX, ..Outage::default() },
-            Fact::Killing => outage.has_kill |= is_failing,
-            Fact::Acknowledged(Kind::Mqtt, id) if is_failing => outage.buffered.push(*id),
-            _ => {}
-        }
-        if outage.has_kill {
-            for id in outage.buffered.drain(..) {
-                self.items.entry(id).and_modify(|item| item.observers = BTreeSet::from([0]));
-            }
         }
     }
 
@@ -248,7 +209,6 @@ impl Ledger {
                 }
             }
             Fact::JobProcessed(id) | Fact::MqttReceived(id) => drop(self.item(*id)?.observers.insert(0)),
-            Fact::Killing | Fact::Outage { .. } => {}
             Fact::SessionLost => return Some(SESSION),
             Fact::Uploaded { id, path } => {
                 let item = self.item(*id)?;

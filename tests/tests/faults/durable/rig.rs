@@ -124,9 +124,6 @@ impl Rig {
             faults.sort_by_key(|fault| matches!(fault, Fault::Replace(_)));
             for fault in faults {
                 self.end(fault, journal);
-                if self.is_outage(fault) {
-                    journal.note(Fact::Outage { is_over: true });
-                }
                 journal.comment(format_args!("end {fault:?}"));
             }
         }
@@ -138,21 +135,12 @@ impl Rig {
         self.hubs.iter().flatten().for_each(|hub| save_log(hub, journal));
     }
 
-    /// Returns whether a fault can make the database fail. A frozen server may hold SQLite's write lock.
-    fn is_outage(&self, fault: Fault) -> bool {
-        fault == Fault::Outage || matches!(fault, Fault::Freeze(_)) && self.postgres.is_none()
-    }
-
     fn begin(&mut self, fault: Fault, journal: &Journal) {
-        if self.is_outage(fault) {
-            journal.note(Fact::Outage { is_over: false });
-        }
         match (fault, &mut self.postgres) {
             (Fault::Replace(slot), _) => {
                 let mut hub = self.hubs[slot].take().expect("it runs");
                 save_log(&hub, journal);
                 assert!(hub.is_running(), "a server has ended by itself");
-                journal.note(Fact::Killing);
                 hub.kill();
             }
             (Fault::Freeze(slot), _) => self.hub(slot).process().pause(),

@@ -19,10 +19,6 @@ const BROKEN: &[(Promise, &str)] = &[
     (ledger::CANCELLED, "Cancellation 1, fired 1 7"),
     (ledger::CANCELLED, "fired 1 7, Cancellation 1"),
     (ledger::SESSION, "Mqtt 1"),
-    (ledger::SESSION, "Mqtt 1, killing"),
-    (ledger::SESSION, "down, Mqtt 1, up"),
-    (ledger::SESSION, "Mqtt 1, down, killing, up"),
-    (ledger::SESSION, "down, Mqtt 1, up, wait, killing"),
     (ledger::SESSION, "session-lost"),
     (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, damaged 1 2"),
     (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify"),
@@ -37,7 +33,6 @@ const GOOD: &[&str] = &[
     "received 1 0, Message 1, received 1 1, received 1 2, received 2 0, settle",
     "Job 1, delivered 1 2, processed 1, acked 1 2, delivered 1 1",
     "Schedule 1, fired 1 7, fired 1 7, Cancellation 2",
-    "down, Mqtt 1, killing, Mqtt 2, up",
     "mqtt-received 1, Mqtt 1, mqtt-received 1",
     "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2",
     "revoked 1 s0, accepted 1 2 s2, refused-by-all 1",
@@ -57,8 +52,6 @@ fn facts(step: &str) -> Vec<Fact> {
         "acked" => Fact::JobAcked { id: id(), attempt: number(2) as u32 },
         "fired" => Fact::Fired { id: id(), seq: number(2) as u64 },
         "mqtt-received" => Fact::MqttReceived(id()),
-        "killing" => Fact::Killing,
-        "down" | "up" => Fact::Outage { is_over: words[0] == "up" },
         "session-lost" => Fact::SessionLost,
         "uploaded" => Fact::Uploaded { id: id(), path: "/file/a".into() },
         "downloaded" => Fact::Downloaded { id: id(), slot: number(2) },
@@ -71,10 +64,9 @@ fn facts(step: &str) -> Vec<Fact> {
 }
 
 fn broken_by(record: &str) -> BTreeSet<Promise> {
-    let (mut ledger, mut now) = (Ledger::default(), Time::ZERO);
+    let (mut ledger, now) = (Ledger::default(), Time::ZERO);
     for step in format!("starting 0 s0, starting 1 s1, starting 2 s2, {record}, settle").split(", ") {
         match step {
-            "wait" => now += Time::from_secs(60),
             "settle" => ledger.settle(now),
             "reverify" => ledger.reverify(),
             _ => facts(step).iter().for_each(|fact| ledger.note(now, fact)),

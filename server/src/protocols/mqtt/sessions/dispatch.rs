@@ -1,12 +1,12 @@
 //! Passes the messages that this server accepts to the persistent sessions that they match.
 
-use super::super::buffer::{Progress, Run, Write};
+use super::super::buffer::{Run, Write};
 use super::super::filter::NO_LOCAL;
+use super::super::hold::{Hold, Waiter};
 use super::super::index::{Stored, Target};
 use super::super::message::{self, Terms};
 use super::super::queue::Entry;
 use super::super::quota;
-use super::super::record::Key;
 use super::super::session::{is_live_only, STORED};
 use super::Mqtt;
 use crate::translate::Draft;
@@ -14,8 +14,6 @@ use hubbub_hub::{memory, Accepted, Batch, Handler, PendingCommand, PublishHook, 
 use hubbub_shared::access::Kind;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::sessions::{Fence, SessionId};
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -23,16 +21,6 @@ use std::time::Duration;
 
 /// How long messages for absent clients are buffered if no publisher waits for them. A guess.
 const LINGER: Duration = Duration::from_millis(20);
-/// The topic of [`Relayed`] on the mesh.
-const RELAY: &str = "mqtt-relay";
-
-/// Messages for a session that is connected to the receiver, sent over the mesh because the database is failing.
-#[derive(Serialize, Deserialize)]
-struct Relayed {
-    key: String,
-    session: SessionId,
-    entries: Vec<Entry>,
-}
 
 impl PublishHook for Mqtt {
     #[inline]
@@ -59,15 +47,6 @@ impl PublishHook for Mqtt {
 }
 
 impl Mqtt {
-    pub(super) fn start_dispatch(self: &Arc<Self>) {
-        let _ = self.server.hub.publish_hook.set(self.clone());
-        let this = self.clone();
-        self.server
-            .cluster
-            .peers
-            .on_protocol_message(RELAY, move |_, relayed, batch| this.receive(relayed, batch));
-    }
-
     /// Returns the subscriptions that get a channel's messages: the unshared ones if `plain`, and the member that has left
     /// last of each group that is not served by a connected one.
     fn select(
@@ -121,36 +100,39 @@ impl Mqtt {
         let messages: Vec<_> = messages.filter(|(_, terms, _)| terms.qos > 0).collect();
         // Other protocols promise nothing about sessions, so only MQTT publishers have a receipt.
         let publisher = run.publisher.filter(|_| !messages.is_empty() && run.receipt.is_some());
-        let hold = publisher.map(|client| Arc::new(PendingCommand::with_receipt(client, run.receipt)));
+        let waiter = publisher
+            .map(|client| Arc::new(Waiter::Publisher(PendingCommand::with_receipt(client, run.receipt))));
+        let deadline = batch.now.instant + self.timeout();
+        let hold = || waiter.as_ref().map(|waiter| Hold::new(waiter, deadline));
 
         targets.retain(|target| {
-            let (filter, id) = (&target.route().filter, target.session.fence.session);
-            let session = self.session(target.session.key);
-            let Some(session) = session.filter(|it| it.fence.is_some_and(|fence| fence.session == id)) else {
-                return true;
-            };
+            let (stored, filter) = (&target.session, &target.route().filter);
+            let Some(session) = self.connection_of(stored.key, stored.fence.session) else { return true };
             let mut state = session.state.lock();
+            if state.link.is_none() {
+                return true;
+            }
             let is_own = run.publisher.is_some_and(|client| client.key == session.client.key);
             if state.has_filter(filter) && !(is_own && filter.has(NO_LOCAL)) {
                 for (id, terms, item) in &messages {
-                    let mut entry = Entry::new((*id, filter.number), filter.delivery(terms));
-                    entry.hold.clone_from(&hold);
+                    let entry =
+                        Entry { hold: hold(), ..Entry::new((*id, filter.number), filter.delivery(terms)) };
                     session.deliver(&mut state, entry, run.channel, item, batch);
                 }
             }
-            state.link.is_none()
+            false
         });
         let absent = targets.iter().filter(|target| !self.is_elsewhere(&target.session)).count();
         if targets.is_empty() || messages.is_empty() {
             return absent as u64;
         }
 
+        let hold = hold();
         let (buffered, capacity) = (self.buffer.bytes(), quota::capacity(&self.server.hub.limits));
         batch.pressed |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
             let refusal =
                 Refusal::new(Code::Storage, "the database does not keep up with persistent sessions");
-            hold.inspect(|hold| hold.fail(&refusal));
             self.log(&targets[0].session.name, &refusal, batch);
             return 0;
         }
@@ -166,42 +148,6 @@ impl Mqtt {
     /// Returns whether a session is connected to a linked server.
     pub(super) fn is_elsewhere(&self, session: &Stored) -> bool {
         session.holder.as_ref().is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
-    }
-
-    /// Sends a run that could not be committed to the servers where its targets are connected, and removes these targets.
-    pub(super) fn relay(&self, run: &mut Run, batch: &mut Batch) {
-        let Run { channel, messages, targets, .. } = run;
-        targets.retain(|target| {
-            let (session, filter) = (&target.session, &target.route().filter);
-            let Some(holder) = session.holder.as_ref().filter(|_| self.is_elsewhere(session)) else {
-                return true;
-            };
-            let entries = messages.iter().map(|(id, terms, draft)| {
-                Entry::new((*id, filter.number), filter.delivery(terms)).with(channel, &draft.item())
-            });
-            let relayed = Relayed {
-                key: session.key.to_string(),
-                session: session.fence.session,
-                entries: entries.collect(),
-            };
-            !self.server.cluster.peers.send_protocol_message(holder, RELAY, &relayed, batch)
-        });
-    }
-
-    fn receive(&self, Relayed { key, session: id, entries }: Relayed, batch: &mut Batch) {
-        let session = Key::parse(&key).and_then(|key| self.session(key));
-        let Some(session) = session.filter(|it| it.fence.is_some_and(|fence| fence.session == id)) else {
-            let progress = Progress { add: entries, ..Progress::default() };
-            return self
-                .buffer
-                .push(Write::Progress(Fence { session: id, token: 0 }, progress), batch.now.instant);
-        };
-        let mut state = session.state.lock();
-        for mut entry in entries {
-            if let Some((channel, draft)) = entry.message.take().as_deref() {
-                session.deliver(&mut state, entry, channel, &draft.item(), batch);
-            }
-        }
     }
 
     /// Subscribes a session's proxy to the messages of other servers, which do not know the session if there is no shared

@@ -2,8 +2,10 @@
 
 use super::super::buffer::Write;
 use super::super::filter::{Filter, Parsed};
+use super::super::hold::Hold;
 use super::super::index::{filter_bytes, Stored, StoredRoute, SESSION_BYTES};
 use super::super::message::format;
+use super::super::queue::Entry;
 use super::super::record::Key;
 use super::super::session::STORED;
 use super::super::write::Wire;
@@ -52,7 +54,7 @@ struct Task {
     mqtt: Arc<Mqtt>,
     /// The version of the table that the index reflects.
     version: i64,
-    /// Whether the last commit has failed.
+    /// Whether the buffer has writes whose commit has failed. Their retry shows when the database is back.
     is_failing: bool,
     /// Whether the index or a connected session may lack something.
     is_stale: bool,
@@ -82,6 +84,7 @@ impl Task {
                 runtime.writer.pace(&mut batch).await;
             }
             self.commit_buffer(is_awaited).await;
+            mqtt.relayed.lock().expire(Instant::now());
 
             if self.is_stale || is_awaited || refresh.is_some() {
                 self.is_stale = false;
@@ -126,7 +129,7 @@ impl Task {
                 if needs_fsync { store.transact(work).await } else { store.transact_relaxed(work).await };
 
             let writes = std::mem::take(&mut *writes.lock());
-            self.is_failing = result.is_err();
+            self.is_failing = false;
             match result {
                 Ok(outcome) => self.committed(writes, &outcome),
                 Err(refusal) => {
@@ -142,6 +145,7 @@ impl Task {
         for write in writes {
             match write {
                 Write::Enqueue(run) => {
+                    run.hold.inspect(Hold::release);
                     for session in run.targets.iter().map(|target| &target.session) {
                         is_news |= session.holder.is_some();
                         if outcome.full.contains(&session.fence.session) {
@@ -149,10 +153,12 @@ impl Task {
                         }
                     }
                 }
-                Write::Progress(fence, _) if outcome.full.contains(&fence.session) => {
-                    log::debug!(session = fence.session; "the queue of an MQTT session has no room for its messages in flight");
+                Write::Progress(fence, progress) => {
+                    progress.add.iter().for_each(Entry::release_hold);
+                    if outcome.full.contains(&fence.session) {
+                        log::debug!(session = fence.session; "the queue of an MQTT session has no room for its messages in flight");
+                    }
                 }
-                Write::Progress(..) => {}
                 Write::Change(key, fence, changes, hold) => {
                     if outcome.fenced.contains(&fence.token) {
                         self.evict(key, fence.token, &mut batch);
@@ -171,18 +177,23 @@ impl Task {
         }
     }
 
-    /// Refuses the writes that a client waits for, and keeps the others for the next attempt.
-    fn failed(&self, writes: impl Iterator<Item = Write>, refusal: &Refusal) {
+    /// Relays messages for connected sessions, refuses other writes that a client waits for, and keeps the rest for a retry.
+    fn failed(&mut self, writes: impl Iterator<Item = Write>, refusal: &Refusal) {
         let (mqtt, mut batch) = (&self.mqtt, Batch::new(Now::read()));
         let kept = writes.filter_map(|mut write| {
             let is_kept = match &mut write {
                 Write::Enqueue(run) => {
                     mqtt.relay(run, &mut batch);
-                    let hold = run.hold.as_ref().filter(|_| !run.targets.is_empty());
-                    hold.inspect(|hold| hold.fail(refusal)).is_none() && !run.targets.is_empty()
+                    if let Some(hold) = run.hold.as_ref().filter(|_| run.targets.is_empty()) {
+                        // Each relayed copy has a hold of its own.
+                        hold.release();
+                    }
+                    run.hold.is_none() && !run.targets.is_empty()
                 }
                 Write::Progress(_, progress) => {
-                    progress.holds.clear();
+                    for entry in &mut progress.add {
+                        entry.hold.take_if(|hold| hold.expire(batch.now.instant));
+                    }
                     true
                 }
                 Write::Change(.., Some(hold)) => {
@@ -193,7 +204,9 @@ impl Task {
             };
             is_kept.then_some(write)
         });
-        mqtt.buffer.retry(kept.collect(), Instant::now() + POLL_INTERVAL);
+        let kept: Vec<_> = kept.collect();
+        self.is_failing = !kept.is_empty();
+        mqtt.buffer.retry(kept, Instant::now() + POLL_INTERVAL);
         let _ = mqtt.runtime().writer.hand_over(batch);
     }
 

@@ -1,0 +1,71 @@
+//! Decides when a publisher gets `PUBACK` or `PUBREC` for the copies of its messages in persistent sessions.
+//!
+//! Each copy has a [`Hold`], which is released when the copy is committed, or its subscriber has acknowledged it. A hold that
+//! ends in any other way refuses the publisher. So no path can acknowledge a copy that exists only in memory.
+
+use hubbub_hub::PendingCommand;
+use hubbub_shared::refusal::{Code, Refusal};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Waits for the holds of one run. It is dropped when the last of them has ended.
+pub enum Waiter {
+    /// The publisher's connection.
+    Publisher(PendingCommand),
+    /// The task that replies to the server that has relayed the run. It receives an item for a refusal.
+    Relay(async_channel::Sender<()>),
+}
+
+/// Delays the acknowledgement of a run. Any clone can release it. Dropping the last one without that refuses the run.
+#[derive(Clone)]
+pub struct Hold(Arc<Shared>);
+
+struct Shared {
+    waiter: Mutex<Option<Arc<Waiter>>>,
+    deadline: Instant,
+}
+
+impl Hold {
+    /// Creates a hold that may wait until `deadline` while the database fails.
+    pub fn new(waiter: &Arc<Waiter>, deadline: Instant) -> Hold {
+        Hold(Arc::new(Shared { waiter: Mutex::new(Some(waiter.clone())), deadline }))
+    }
+
+    /// Creates a separate hold on the same run, unless this one has ended.
+    pub fn fork(&self, deadline: Instant) -> Option<Hold> {
+        self.0.waiter.lock().as_ref().map(|waiter| Hold::new(waiter, deadline))
+    }
+
+    /// Records that the copy is committed or acknowledged, or that its session has no claim to it.
+    pub fn release(&self) {
+        self.0.waiter.lock().take();
+    }
+
+    /// Refuses the run if the hold is not released by its deadline. Returns whether that has passed.
+    pub fn expire(&self, now: Instant) -> bool {
+        let is_due = self.0.deadline <= now;
+        if is_due {
+            self.0.refuse();
+        }
+        is_due
+    }
+}
+
+impl Shared {
+    fn refuse(&self) {
+        let Some(waiter) = self.waiter.lock().take() else { return };
+        match &*waiter {
+            Waiter::Publisher(pending) => {
+                pending.fail(&Refusal::new(Code::Storage, "a persistent session could not store the message"))
+            }
+            Waiter::Relay(refusals) => drop(refusals.try_send(())),
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.refuse();
+    }
+}
