@@ -15,6 +15,7 @@ mod tail;
 mod timer;
 
 pub use crate::cluster::hints::Hint;
+pub use crate::store::{CommitHook, Job};
 pub use acl::AclSync;
 pub use barrier::Barrier;
 pub use channels::{ChannelChange, ChannelSync};

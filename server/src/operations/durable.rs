@@ -10,7 +10,7 @@ use hubbub_hub::groups::GroupId;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::tail::LocalPublisher;
 use hubbub_hub::{
-    memory, Batch, Channel, Client, CommitReceipt, Committed, Hub, Item, Now, Past, PendingCommand,
+    memory, Accepted, Batch, Channel, Client, CommitReceipt, Committed, Hub, Item, Now, Past, PendingCommand,
     Published, Publisher, Reach, Stamp,
 };
 use hubbub_shared::encoding::{Out, PublishedRef};
@@ -325,6 +325,15 @@ impl Job for Durable {
         Ok(())
     }
 
+    fn each_run(&self, each: &mut dyn FnMut(&Accepted<'_>)) {
+        let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
+        for Part { messages, first_id, .. } in self.parts.iter().filter(|part| !part.is_repeated) {
+            let (channel, items, publisher) =
+                (&*self.channel.name, &items[messages.clone()], self.client.as_ref());
+            each(&Accepted { channel, first_id: *first_id, items, publisher, receipt: None });
+        }
+    }
+
     fn doubt(&self) -> Option<Box<dyn Job>> {
         Some(Box::new(Doubt(vec![self.unanswered()])))
     }
@@ -343,8 +352,8 @@ impl Job for Durable {
     }
 }
 
-/// Runs whose commit was not confirmed. If they were committed, they are delivered to the groups and the persistent sessions
-/// after all, which only the accepting server serves.
+/// Runs whose commit was not confirmed. If they were committed, they are delivered to the groups after all, which only the
+/// accepting server serves.
 pub struct Doubt(pub Vec<Durable>);
 
 impl Job for Doubt {

@@ -5,7 +5,7 @@
 
 use super::durable::{Doubt, Durable};
 use crate::store::Job;
-use hubbub_hub::{Batch, Channel, Hub, Item, Now, Publisher, Reach, Stamp};
+use hubbub_hub::{Accepted, Batch, Channel, Hub, Item, Now, Publisher, Reach, Stamp};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
@@ -60,6 +60,10 @@ impl Job for Incoming {
             runs.push(Durable::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
         })?;
         runs.iter_mut().try_for_each(|run| run.write(transaction, hub))
+    }
+
+    fn each_run(&self, each: &mut dyn FnMut(&Accepted<'_>)) {
+        self.runs.iter().for_each(|run| run.each_run(each));
     }
 
     fn doubt(&self) -> Option<Box<dyn Job>> {

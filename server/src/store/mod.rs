@@ -19,7 +19,7 @@ pub use saver::as_stored;
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, Batch, CommitReceipt, Hub, Restored};
+use hubbub_hub::{memory, Accepted, Batch, CommitReceipt, Hub, Restored};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -27,7 +27,7 @@ use hubbub_store::{Adds, Database, Durability, Error, Kind, Promise, Reader, Tra
 use parking_lot::{Condvar, Mutex};
 use saver::{NextSave, Saver};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -60,12 +60,20 @@ pub trait Job: Send {
     }
     /// Writes it. It is on disk when the transaction is committed.
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
+    /// Calls `each` with the runs of durable messages that [`Job::write`] has added.
+    fn each_run(&self, _each: &mut dyn FnMut(&Accepted<'_>)) {}
     /// Nobody knows whether it was committed. Returns a job that finds out, if something follows from that.
     fn doubt(&self) -> Option<Box<dyn Job>> {
         None
     }
     /// It is on disk, or it is refused. Runs on the executor.
     fn finish(self: Box<Self>, result: Result<(), Refusal>, hub: &Hub, batch: &mut Batch);
+}
+
+/// Stores copies of durable messages in their transaction. It runs on the writer thread.
+pub trait CommitHook: Send + Sync {
+    /// Handles the runs of `jobs`, which are written and not yet committed. An error fails the transaction.
+    fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn Job>]) -> Result<(), Error>;
 }
 
 /// What follows when the disk is done. It runs on the executor.
@@ -134,6 +142,7 @@ struct Shared {
     promise: Mutex<Option<Promise>>,
     /// Whether the last transaction has failed.
     is_failing: AtomicBool,
+    commit_hook: OnceLock<Arc<dyn CommitHook>>,
 }
 
 #[derive(Default)]
@@ -203,6 +212,11 @@ impl Store {
         queue.bytes += job.bytes();
         queue.jobs.push(job);
         self.shared.more.notify_one();
+    }
+
+    /// Installs the hook for all later transactions. Only the first call has an effect.
+    pub fn set_commit_hook(&self, hook: Arc<dyn CommitHook>) {
+        let _ = self.shared.commit_hook.set(hook);
     }
 
     /// Makes the writer delete obsolete messages now, instead of at its next interval.
@@ -367,7 +381,8 @@ impl Writer {
             Err(Error { kind: Kind::Away, message: "the replica is away".to_owned() })
         } else {
             self.saver.transact(durability, &adds, |transaction| {
-                jobs.iter_mut().try_for_each(|job| job.write(transaction, &hub))
+                jobs.iter_mut().try_for_each(|job| job.write(transaction, &hub))?;
+                self.shared.commit_hook.get().map_or(Ok(()), |hook| hook.write(transaction, &jobs))
             })
         };
         self.shared.is_failing.store(self.saver.problem.is_some(), Ordering::Relaxed);

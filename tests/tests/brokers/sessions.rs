@@ -8,6 +8,7 @@ const APP: Connect<'_> =
 
 on_every_store!(
     a_message_of_a_kept_channel_is_in_the_session_when_it_is_acknowledged,
+    a_durable_message_commits_with_its_copies_for_sessions,
     what_was_acknowledged_survives_a_kill,
     what_was_in_flight_goes_on_after_a_restart
 );
@@ -47,6 +48,26 @@ fn a_message_of_a_kept_channel_is_in_the_session_when_it_is_acknowledged(disk: &
     let hub = disk.hub().start();
     let mut app = APP.to(&hub);
     (0..10).for_each(|n| assert_eq!(app.take(), format!("a {n}")));
+}
+
+fn a_durable_message_commits_with_its_copies_for_sessions(disk: &Disk) {
+    const NO_LOCAL: u8 = 4;
+    let hub = disk.hub().args(["--keep", "a=1d"]).start();
+    let (mut away, mut here) = (APP.to(&hub), Connect { id: "here", ..APP }.to(&hub));
+    assert_eq!([away.subscribe("a", 1), here.subscribe("a", NO_LOCAL | 1)], [1, 1]);
+    away.leave();
+    assert_eq!(here.publish("a", "own", false), 0);
+    let mut writer = hub.client(Encoding::Json);
+    assert_eq!(writer.ask("publish a native").json()["subscribers"], 2);
+    assert_eq!(here.message().text, "a native");
+    hub.kill();
+
+    let hub = disk.hub().start();
+    for (id, expected) in [("app", &["a own", "a native"][..]), ("here", &["a native"])] {
+        let mut app = Connect { id, ..APP }.to(&hub);
+        expected.iter().for_each(|text| assert_eq!(app.take(), *text));
+        app.nothing_more();
+    }
 }
 
 fn what_was_in_flight_goes_on_after_a_restart(disk: &Disk) {

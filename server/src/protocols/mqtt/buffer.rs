@@ -10,7 +10,7 @@ use super::record::Key;
 use crate::translate::Draft;
 use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
-use hubbub_hub::PendingCommand;
+use hubbub_hub::{Item, PendingCommand};
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
@@ -44,6 +44,19 @@ pub struct Run {
     pub targets: Vec<Target>,
     /// Set if the publisher waits for the commit.
     pub hold: Option<Hold>,
+}
+
+impl Run {
+    /// Copies messages.
+    pub fn new(
+        channel: &str,
+        messages: &[(MessageId, Terms, &Item<'_>)],
+        targets: Vec<Target>,
+        hold: Option<Hold>,
+    ) -> Run {
+        let messages = messages.iter().map(|(id, terms, item)| (*id, *terms, Draft::of(item))).collect();
+        Run { channel: channel.to_owned(), messages, targets, hold }
+    }
 }
 
 /// The changes to a connection's queue since the last write.

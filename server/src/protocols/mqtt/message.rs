@@ -71,6 +71,7 @@ pub fn expire(draft: &mut Draft<'_>, seconds: Option<u32>, now_ms: i64) {
 }
 
 /// What the headers of a message say about its delivery.
+#[derive(Clone, Copy)]
 pub struct Terms {
     /// The publisher's QoS. Messages of other protocols get whatever the subscriber has asked for.
     pub qos: u8,

@@ -2,7 +2,8 @@
 //!
 //! The database has all persistent sessions, and every server has an index of their subscriptions. The server that accepts a
 //! message passes it to each matching session on exactly one path: to its connection if that is here, or else to its durable
-//! queue, which the server with the connection follows. So a session needs no server while its client is away.
+//! queue, which the server with the connection follows. So a session needs no server while its client is away. Durable messages
+//! always take the queue, in their own transaction.
 
 mod commit;
 mod dispatch;
@@ -127,6 +128,7 @@ impl Mqtt {
         });
         self.start_sync().await?;
         self.start_relay();
+        self.runtime().engine.store.set_commit_hook(self.clone());
         let _ = self.server.hub.publish_hook.set(self.clone());
         Ok(())
     }

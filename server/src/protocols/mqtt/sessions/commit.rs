@@ -1,6 +1,7 @@
 //! Turns buffered writes into statements, and applies the quotas of the queues.
 
 use super::super::buffer::Write;
+use super::super::index::Target;
 use super::super::quota;
 use super::super::record::{job_key, Encoded};
 use hubbub_hub::quota::Tenant;
@@ -10,23 +11,15 @@ use hubbub_store::repository::sessions::{self, SessionId};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::Ordering;
 
 /// A queue of this many bytes is long. Long queues may fill half of the capacity, and short ones three quarters, so that
 /// forgotten sessions do not keep out those in use. A guess.
 const LONG_QUEUE: usize = 64 << 10;
 
-/// What a transaction has refused.
-#[derive(Default)]
-pub struct Outcome {
-    /// The sessions that had no room for a message.
-    pub full: HashSet<SessionId>,
-    /// The stale tokens.
-    pub fenced: HashSet<i64>,
-}
-
-/// Applies writes. It runs on the store's thread.
-pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Outcome, Error> {
-    let mut outcome = Outcome::default();
+/// Applies writes, and returns the stale tokens among them. It runs on the store's thread.
+pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<HashSet<i64>, Error> {
+    let (mut fenced, mut full) = (HashSet::new(), HashSet::new());
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
     // Each payload is decoded once for all its targets.
     let payloads = writes.iter().map(|write| match write {
@@ -58,7 +51,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ou
             }
             Write::Change(_, fence, changes, _) => {
                 if !sessions::apply(sql, *fence, changes)? {
-                    outcome.fenced.insert(fence.token);
+                    fenced.insert(fence.token);
                 }
             }
         }
@@ -72,10 +65,31 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ou
     }
     session_queue::write(sql, &queues, |session, occupancy, job| {
         let has_room = has_room(occupancy, job.bytes(), limits);
-        outcome.full.extend((!has_room).then_some(session));
+        full.extend((!has_room).then_some(session));
         has_room
     })?;
-    Ok(outcome)
+    if !full.is_empty() {
+        writes.iter().for_each(|write| log_dropped(write, &full));
+    }
+    Ok(fenced)
+}
+
+/// Logs that `full` queues have dropped messages. It warns once each time that a client is away.
+fn log_dropped(write: &Write, full: &HashSet<SessionId>) {
+    match write {
+        Write::Enqueue(run) => {
+            for Target { session, .. } in &run.targets {
+                if full.contains(&session.fence.session) && !session.has_warned.swap(true, Ordering::Relaxed)
+                {
+                    log::warn!(client = &*session.name; "the queue of an MQTT session is full; new messages are dropped");
+                }
+            }
+        }
+        Write::Progress(fence, _) if full.contains(&fence.session) => {
+            log::debug!(session = fence.session; "the queue of an MQTT session has no room for its messages in flight");
+        }
+        _ => {}
+    }
 }
 
 /// Returns whether a session's queue may take a message of `bytes`.

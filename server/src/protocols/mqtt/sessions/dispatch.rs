@@ -8,12 +8,17 @@ use super::super::message::{self, Terms};
 use super::super::queue::Entry;
 use super::super::quota;
 use super::super::session::{is_live_only, STORED};
+use super::commit::commit;
 use super::Mqtt;
-use crate::translate::Draft;
-use hubbub_hub::{memory, Accepted, Batch, Handler, PendingCommand, PublishHook, Subscription, Take};
+use crate::engine::{CommitHook, Hint, Job};
+use hubbub_hub::{
+    memory, Accepted, Batch, Handler, Item, Now, PendingCommand, PublishHook, Subscription, Take,
+};
 use hubbub_shared::access::Kind;
 use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::{Error, Transaction};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -30,7 +35,22 @@ impl PublishHook for Mqtt {
         }
         let channels = &self.server.hub.channels;
         let is_served = |target: &Target, group: &str| channels.members(&target.route().pattern, group) > 0;
-        self.dispatch(run, self.select(run.channel, true, is_served, batch), batch)
+        let mut targets = self.select(run.channel, true, is_served, batch);
+
+        // The transaction of a durable run has queued it already, except for groups, whose member is chosen only now.
+        let (is_durable, mut absent) = (run.first_id.position().is_some(), 0);
+        let mut has_holder = false;
+        for Target { session, .. } in
+            targets.extract_if(.., |target| is_durable && target.route().group.is_none())
+        {
+            let is_here = self.connection_of(session.key, session.fence.session).is_some();
+            absent += u64::from(!is_here && !self.is_elsewhere(&session));
+            has_holder |= is_here || session.holder.is_some();
+        }
+        if has_holder {
+            self.runtime().engine.hints.announce(Hint::Sessions);
+        }
+        absent + self.dispatch(run, targets, batch)
     }
 
     fn assigned(&self, run: &Accepted<'_>, groups: &[&str], batch: &mut Batch) {
@@ -43,6 +63,24 @@ impl PublishHook for Mqtt {
                 || self.server.hub.channels.share(&target.route().pattern).groups.contains_key(group)
         };
         self.dispatch(run, self.select(run.channel, false, is_served, batch), batch);
+    }
+}
+
+impl CommitHook for Mqtt {
+    fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn Job>]) -> Result<(), Error> {
+        if !self.has_targets.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let (mut writes, mut batch) = (Vec::new(), Batch::new(Now::read()));
+        let mut collect = |run: &Accepted<'_>| {
+            let mut targets = self.select(run.channel, true, |_, _| true, &mut batch);
+            targets.retain(|target| !self.is_own(run, target));
+            if !targets.is_empty() {
+                writes.push(Write::Enqueue(Run::new(run.channel, &messages(run), targets, None)));
+            }
+        };
+        jobs.iter().for_each(|job| job.each_run(&mut collect));
+        commit(transaction, &writes, &self.server.hub.limits).map(drop)
     }
 }
 
@@ -89,15 +127,21 @@ impl Mqtt {
         )
     }
 
+    /// Returns whether a target has published a run, and does not want its own messages.
+    fn is_own(&self, run: &Accepted<'_>, target: &Target) -> bool {
+        let publisher = run.publisher.filter(|_| target.route().filter.has(NO_LOCAL));
+        publisher.is_some_and(|client| {
+            self.session(target.session.key).is_some_and(|it| it.client.key == client.key)
+        })
+    }
+
     /// Delivers a run to the targets that are connected here, and buffers it for the others. Returns how many of those the
     /// hub has not counted as subscribers.
     fn dispatch(&self, run: &Accepted<'_>, mut targets: Vec<Target>, batch: &mut Batch) -> u64 {
         if targets.is_empty() {
             return 0;
         }
-        let messages = run.items.iter().enumerate();
-        let messages = messages.map(|(n, item)| (run.first_id.after(n), Terms::of(item.headers), item));
-        let messages: Vec<_> = messages.filter(|(_, terms, _)| terms.qos > 0).collect();
+        let messages = messages(run);
         // Other protocols promise nothing about sessions, so only MQTT publishers have a receipt.
         let publisher = run.publisher.filter(|_| !messages.is_empty() && run.receipt.is_some());
         let waiter = publisher
@@ -108,12 +152,11 @@ impl Mqtt {
         targets.retain(|target| {
             let (stored, filter) = (&target.session, &target.route().filter);
             let Some(session) = self.connection_of(stored.key, stored.fence.session) else { return true };
-            let mut state = session.state.lock();
+            let (is_own, mut state) = (self.is_own(run, target), session.state.lock());
             if state.link.is_none() {
                 return true;
             }
-            let is_own = run.publisher.is_some_and(|client| client.key == session.client.key);
-            if state.has_filter(filter) && !(is_own && filter.has(NO_LOCAL)) {
+            if state.has_filter(filter) && !is_own {
                 for (id, terms, item) in &messages {
                     let entry =
                         Entry { hold: hold(), ..Entry::new((*id, filter.number), filter.delivery(terms)) };
@@ -139,8 +182,7 @@ impl Mqtt {
 
         batch.worked(messages.iter().map(|(.., item)| STORED / 4 + item.payload.len()).sum());
         let is_urgent = hold.is_some() || absent < targets.len();
-        let messages = messages.into_iter().map(|(id, terms, item)| (id, terms, Draft::of(item))).collect();
-        let write = Write::Enqueue(Run { channel: run.channel.to_owned(), messages, targets, hold });
+        let write = Write::Enqueue(Run::new(run.channel, &messages, targets, hold));
         self.buffer.push(write, batch.now.instant + if is_urgent { Duration::ZERO } else { LINGER });
         absent as u64
     }
@@ -162,6 +204,13 @@ impl Mqtt {
             let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, batch.now);
         }
     }
+}
+
+/// Returns the messages of a run that sessions queue: those with QoS 1 or 2.
+fn messages<'a>(run: &Accepted<'a>) -> Vec<(MessageId, Terms, &'a Item<'a>)> {
+    let all =
+        run.items.iter().enumerate().map(|(n, item)| (run.first_id.after(n), Terms::of(item.headers), item));
+    all.filter(|(_, terms, _)| terms.qos > 0).collect()
 }
 
 /// Dispatches the messages of other servers to one target.

@@ -9,7 +9,7 @@ use super::super::queue::Entry;
 use super::super::record::Key;
 use super::super::session::STORED;
 use super::super::write::Wire;
-use super::commit::{commit, Outcome};
+use super::commit::commit;
 use super::{read_queue, Mqtt};
 use crate::engine::{Hint, Poller, Refresh, POLL_INTERVAL};
 use crate::rt;
@@ -131,7 +131,7 @@ impl Task {
             let writes = std::mem::take(&mut *writes.lock());
             self.is_failing = false;
             match result {
-                Ok(outcome) => self.committed(writes, &outcome),
+                Ok(fenced) => self.committed(writes, &fenced),
                 Err(refusal) => {
                     return self
                         .failed(writes.into_iter().chain(transactions.into_iter().flatten()), &refusal)
@@ -140,27 +140,17 @@ impl Task {
         }
     }
 
-    fn committed(&mut self, writes: Vec<Write>, outcome: &Outcome) {
+    fn committed(&mut self, writes: Vec<Write>, fenced: &HashSet<i64>) {
         let (mut is_news, mut batch) = (false, Batch::new(Now::read()));
         for write in writes {
             match write {
                 Write::Enqueue(run) => {
                     run.hold.inspect(Hold::release);
-                    for session in run.targets.iter().map(|target| &target.session) {
-                        is_news |= session.holder.is_some();
-                        if outcome.full.contains(&session.fence.session) {
-                            warn_full(session);
-                        }
-                    }
+                    is_news |= run.targets.iter().any(|target| target.session.holder.is_some());
                 }
-                Write::Progress(fence, progress) => {
-                    progress.add.iter().for_each(Entry::release_hold);
-                    if outcome.full.contains(&fence.session) {
-                        log::debug!(session = fence.session; "the queue of an MQTT session has no room for its messages in flight");
-                    }
-                }
+                Write::Progress(_, progress) => progress.add.iter().for_each(Entry::release_hold),
                 Write::Change(key, fence, changes, hold) => {
-                    if outcome.fenced.contains(&fence.token) {
+                    if fenced.contains(&fence.token) {
                         self.evict(key, fence.token, &mut batch);
                     } else if changes.iter().any(Change::is_cached) {
                         (is_news, self.is_stale) = (true, true);
@@ -425,12 +415,5 @@ impl Task {
             }
         }
         self.missing.retain(|_, since| now - *since < GRACE);
-    }
-}
-
-/// Logs that messages are dropped, once each time that the client is away.
-fn warn_full(session: &Stored) {
-    if !session.has_warned.swap(true, Ordering::Relaxed) {
-        log::warn!(client = &*session.name; "the queue of an MQTT session is full; new messages are dropped");
     }
 }
