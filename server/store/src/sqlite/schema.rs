@@ -66,6 +66,23 @@ mod tests {
     }
 
     #[test]
+    fn delayed_wills_move_to_their_own_queue() {
+        let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
+        let with_sessions = steps.iter().position(|step| step.contains("CREATE TABLE mqtt_session")).unwrap();
+        upgrade(&connection, &steps[..=with_sessions]).unwrap();
+        let old = "INSERT INTO queue (id, name) VALUES (70, 'mqtt/timers');
+            INSERT INTO job (queue, key, created_ms, due_ms, bytes, metadata, payload)
+            VALUES (70, 'expiry/1', 0, 9, 0, '', x''), (70, 'will/0a', 0, 5, 0, '{}', x'');";
+        connection.execute_batch(old).unwrap();
+        upgrade(&connection, &steps).unwrap();
+
+        let select = "SELECT group_concat(name || ' ' || key || ' ' || due_ms, ', ' ORDER BY name)
+            FROM job JOIN queue ON queue.id = job.queue";
+        let jobs: String = connection.query_row(select, [], |row| row.get(0)).unwrap();
+        assert_eq!(jobs, "mqtt/timers expiry/1 9, mqtt/wills 0a 5");
+    }
+
+    #[test]
     fn a_file_of_version_1_is_upgraded_and_keeps_its_messages() {
         let connection = Connection::open_in_memory().unwrap();
         upgrade(&connection, &migrations()[..1]).unwrap();
