@@ -138,18 +138,11 @@ impl Peers {
         self.protocol_handlers.write().insert(topic, handler);
     }
 
-    /// Sends a message to a topic's handler on the server with the origin `to`. Returns whether that is linked.
-    pub fn send_protocol_message(
-        &self,
-        to: &str,
-        topic: &str,
-        message: &impl Serialize,
-        batch: &mut Batch,
-    ) -> bool {
-        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else { return false };
+    /// Sends a message to a topic's handler on the server with the origin `to`. Does nothing unless that is linked.
+    pub fn send_protocol_message(&self, to: &str, topic: &str, message: &impl Serialize, batch: &mut Batch) {
+        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else { return };
         let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
         send(&peer, &Control::Protocol(topic.to_owned(), body), batch);
-        true
     }
 
     /// The directory of clients on other servers.

@@ -1,34 +1,22 @@
-//! A barrier across the linked servers: each completes a step, such as flushing its write-behind buffer, and confirms it.
+//! Requests that linked servers confirm over the mesh, and a barrier across all of them.
 
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
-use futures::future::{select, Either};
+use futures::channel::oneshot;
+use futures::future::{join_all, select, Either, FutureExt};
 use hubbub_hub::{Batch, Now};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::future::Future;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-#[derive(Serialize, Deserialize)]
-enum Signal {
-    Request(u64),
-    Confirm(u64),
-}
-
-/// Both sides of one kind of barrier.
-pub struct Barrier {
-    topic: &'static str,
-    cluster: Arc<ServerManager>,
-    writer: Arc<Writer>,
-    next: AtomicU64,
-    /// Receives the origins of the servers that have confirmed, by request.
-    waiting: Mutex<HashMap<u64, async_channel::Sender<Arc<str>>>>,
-}
+/// A barrier: each linked server completes a step, such as flushing its write-behind buffer, and confirms it.
+pub struct Barrier(Arc<Rpc>);
 
 impl Barrier {
     /// Starts to serve the requests of other servers. `step` is called for each, and awaited before it is confirmed.
@@ -38,63 +26,101 @@ impl Barrier {
         writer: &Arc<Writer>,
         step: impl Fn() -> F + Send + Sync + 'static,
     ) -> Arc<Barrier> {
-        let barrier = Arc::new(Barrier {
+        Arc::new(Barrier(Rpc::start(topic, cluster, writer, move |(), _| step().map(|_| true))))
+    }
+
+    /// Waits until every linked server has completed the step or lost its link, but no longer than `timeout`.
+    pub async fn wait(&self, timeout: Duration) {
+        join_all(self.0.cluster.peers.origins().into_iter().map(|to| self.0.call(to, (), timeout))).await;
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+enum Signal<T> {
+    Request(u64, T),
+    Reply(u64, bool),
+}
+
+/// Both sides of one kind of request, whose reply is success or failure.
+pub struct Rpc {
+    topic: &'static str,
+    cluster: Arc<ServerManager>,
+    writer: Arc<Writer>,
+    next: AtomicU64,
+    waiting: Mutex<HashMap<u64, oneshot::Sender<bool>>>,
+}
+
+impl Rpc {
+    /// Starts to serve the requests of other servers. `serve` is called for each in order, and must not block.
+    pub fn start<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
+        topic: &'static str,
+        cluster: &Arc<ServerManager>,
+        writer: &Arc<Writer>,
+        serve: impl Fn(T, &mut Batch) -> F + Send + Sync + 'static,
+    ) -> Arc<Rpc> {
+        let rpc = Arc::new(Rpc {
             topic,
             cluster: cluster.clone(),
             writer: writer.clone(),
             next: AtomicU64::new(0),
             waiting: Mutex::default(),
         });
-        let this = barrier.clone();
-        cluster.peers.on_protocol_message(topic, move |from, signal, _| match signal {
-            Signal::Request(id) => {
-                let (this, from, step) = (this.clone(), from.clone(), step());
-                rt::spawn(async move {
-                    step.await;
-                    this.send(&[from], &Signal::Confirm(id));
-                });
+        let this = rpc.clone();
+        cluster.peers.on_protocol_message(topic, move |from, signal, batch| match signal {
+            Signal::Request(id, request) => {
+                let (this, from, reply) = (this.clone(), from.clone(), serve(request, batch));
+                rt::spawn(async move { this.send(&from, &Signal::<()>::Reply(id, reply.await)) });
             }
-            Signal::Confirm(id) => {
-                if let Some(confirmed) = this.waiting.lock().get(&id) {
-                    let _ = confirmed.try_send(from.clone());
+            Signal::Reply(id, is_ok) => {
+                if let Some(reply) = this.waiting.lock().remove(&id) {
+                    let _ = reply.send(is_ok);
                 }
             }
         });
-        barrier
+        rpc
     }
 
-    /// Waits until every linked server has completed the step or lost its link, but no longer than `timeout`.
-    pub async fn wait(&self, timeout: Duration) {
-        let peers = &self.cluster.peers;
-        let mut missing = peers.origins();
-        if missing.is_empty() {
-            return;
-        }
-
+    /// Sends a request at once to the server with the origin `to`. The future returns its reply, or false if the link is lost
+    /// or `timeout` passes.
+    pub fn call(
+        self: &Arc<Self>,
+        to: Arc<str>,
+        request: impl Serialize,
+        timeout: Duration,
+    ) -> impl Future<Output = bool> + Send + 'static {
         let (id, deadline) = (self.next.fetch_add(1, Ordering::Relaxed), Instant::now() + timeout);
-        let (sender, confirmed) = async_channel::unbounded();
+        let (sender, reply) = oneshot::channel();
         self.waiting.lock().insert(id, sender);
-        self.send(&missing, &Signal::Request(id));
+        self.send(&to, &Signal::Request(id, request));
+        self.clone().await_reply(id, to, reply, deadline)
+    }
+
+    async fn await_reply(
+        self: Arc<Self>,
+        id: u64,
+        from: Arc<str>,
+        mut reply: oneshot::Receiver<bool>,
+        deadline: Instant,
+    ) -> bool {
+        let peers = &self.cluster.peers;
         loop {
             let changed = peers.changed.listen();
-            missing.retain(|origin| peers.is_linked(origin));
-            if missing.is_empty() {
+            if !peers.is_linked(&from) {
                 break;
             }
-            match rt::before(deadline, select(pin!(confirmed.recv()), changed)).await {
-                Some(Either::Left((Ok(from), _))) => missing.retain(|origin| *origin != from),
-                Some(_) => {}
+            match rt::before(deadline, select(&mut reply, changed)).await {
+                Some(Either::Left((is_ok, _))) => return is_ok == Ok(true),
+                Some(Either::Right(_)) => {}
                 None => break,
             }
         }
         self.waiting.lock().remove(&id);
+        false
     }
 
-    fn send(&self, to: &[Arc<str>], signal: &Signal) {
+    fn send(&self, to: &str, signal: &Signal<impl Serialize>) {
         let mut batch = Batch::new(Now::read());
-        for origin in to {
-            self.cluster.peers.send_protocol_message(origin, self.topic, signal, &mut batch);
-        }
+        self.cluster.peers.send_protocol_message(to, self.topic, signal, &mut batch);
         let _ = self.writer.hand_over(batch);
     }
 }

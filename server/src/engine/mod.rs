@@ -17,7 +17,7 @@ mod timer;
 pub use crate::cluster::hints::Hint;
 pub use crate::store::{CommitHook, Job};
 pub use acl::AclSync;
-pub use barrier::Barrier;
+pub use barrier::{Barrier, Rpc};
 pub use channels::{ChannelChange, ChannelSync};
 pub use group_job::{Envelope, Failure, GroupJob};
 pub use inbox::Inboxes;

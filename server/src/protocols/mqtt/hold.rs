@@ -33,8 +33,8 @@ impl Hold {
     }
 
     /// Creates a separate hold on the same run, unless this one has ended.
-    pub fn fork(&self, deadline: Instant) -> Option<Hold> {
-        self.0.waiter.lock().as_ref().map(|waiter| Hold::new(waiter, deadline))
+    pub fn fork(&self) -> Option<Hold> {
+        self.0.waiter.lock().as_ref().map(|waiter| Hold::new(waiter, self.0.deadline))
     }
 
     /// Records that the copy is committed or acknowledged, or that its session has no claim to it.

@@ -19,7 +19,7 @@ use super::quota;
 use super::record::{self, Key, PendingWill, Will};
 use super::retained::RetainedStore;
 use super::session::{Link, Session, State, STORED};
-use crate::engine::{Barrier, Engine, Hint};
+use crate::engine::{Barrier, Engine, Hint, Rpc};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use hubbub_hub::quota::{exceeded, Tenant, Tier};
@@ -52,7 +52,6 @@ pub struct Mqtt {
     /// Mirrors [`Index::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
     has_targets: AtomicBool,
     buffer: Arc<Buffer>,
-    relayed: Mutex<relay::Requests>,
     /// Set once the tasks run. Without it, no session is persistent.
     runtime: OnceLock<Runtime>,
     log_limit: Mutex<LogLimit>,
@@ -64,6 +63,7 @@ struct Runtime {
     writer: Arc<Writer>,
     /// Makes the other servers commit their buffers and refresh their indexes.
     barrier: Arc<Barrier>,
+    relay: Arc<Rpc>,
 }
 
 /// What a client that connects asks for.
@@ -105,7 +105,6 @@ impl Mqtt {
             index: RwLock::default(),
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
-            relayed: Mutex::default(),
             runtime: OnceLock::new(),
             log_limit: Mutex::default(),
         })
@@ -120,14 +119,16 @@ impl Mqtt {
         let engine = Engine { store, hints: self.server.cluster.peers.hints.clone() };
         self.retained.start(&engine, writer).await?;
 
-        let buffer = self.buffer.clone();
+        let (this, buffer, cluster) = (self.clone(), self.buffer.clone(), &self.server.cluster);
         self.runtime.get_or_init(|| Runtime {
             engine,
             writer: writer.clone(),
-            barrier: Barrier::start("mqtt-sessions", &self.server.cluster, writer, move || buffer.sync()),
+            barrier: Barrier::start("mqtt-sessions", cluster, writer, move || buffer.sync()),
+            relay: Rpc::start("mqtt-relay", cluster, writer, move |relayed, batch| {
+                this.receive(relayed, batch)
+            }),
         });
         self.start_sync().await?;
-        self.start_relay();
         self.runtime().engine.store.set_commit_hook(self.clone());
         let _ = self.server.hub.publish_hook.set(self.clone());
         Ok(())

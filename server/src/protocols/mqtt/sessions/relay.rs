@@ -9,128 +9,72 @@ use super::super::queue::Entry;
 use super::super::record::Key;
 use super::Mqtt;
 use crate::rt;
-use hubbub_hub::{Batch, Now};
+use hubbub_hub::Batch;
 use hubbub_store::repository::sessions::{Fence, SessionId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::future::Future;
 use std::sync::Arc;
-use std::time::Instant;
 
-const TOPIC: &str = "mqtt-relay";
-
+/// Messages for a session that is connected to the receiver.
 #[derive(Serialize, Deserialize)]
-enum Signal {
-    /// Messages for one session. There is a request id if their publisher waits.
-    Deliver {
-        request: Option<u64>,
-        key: String,
-        session: SessionId,
-        entries: Vec<Entry>,
-    },
-    Reply {
-        request: u64,
-        is_released: bool,
-    },
-}
-
-/// The relayed runs that wait for a reply.
-#[derive(Default)]
-pub(super) struct Requests {
-    last: u64,
-    holds: BTreeMap<u64, Hold>,
-}
-
-impl Requests {
-    fn insert(&mut self, hold: Hold) -> u64 {
-        self.last += 1;
-        self.holds.insert(self.last, hold);
-        self.last
-    }
-
-    /// Refuses the runs whose reply is overdue.
-    pub fn expire(&mut self, now: Instant) {
-        while let Some(oldest) = self.holds.first_entry().filter(|oldest| oldest.get().expire(now)) {
-            oldest.remove();
-        }
-    }
+pub(super) struct Relayed {
+    key: String,
+    session: SessionId,
+    entries: Vec<Entry>,
+    /// Whether their publisher waits for the reply.
+    is_held: bool,
 }
 
 impl Mqtt {
-    pub(super) fn start_relay(self: &Arc<Self>) {
-        let this = self.clone();
-        self.server.cluster.peers.on_protocol_message(TOPIC, move |from, signal, batch| match signal {
-            Signal::Deliver { request, key, session, entries } => {
-                let waiter = request.map(|request| this.reply_later(from.clone(), request));
-                this.receive(&key, session, entries, waiter, batch);
-            }
-            Signal::Reply { request, is_released } => {
-                if let Some(hold) = this.relayed.lock().holds.remove(&request).filter(|_| is_released) {
-                    hold.release();
-                }
-            }
-        });
-    }
-
     /// Sends a run that could not be committed to the servers where its targets are connected, and removes these targets.
-    pub(super) fn relay(&self, run: &mut Run, batch: &mut Batch) {
-        let (Run { channel, messages, targets, hold }, deadline) = (run, batch.now.instant + self.timeout());
+    pub(super) fn relay(&self, Run { channel, messages, targets, hold }: &mut Run) {
         targets.retain(|target| {
             let (session, filter) = (&target.session, &target.route().filter);
-            let Some(holder) = session.holder.as_ref().filter(|_| self.is_elsewhere(session)) else {
+            let Some(holder) = session.holder.clone().filter(|_| self.is_elsewhere(session)) else {
                 return true;
             };
             let entries = messages.iter().map(|(id, terms, draft)| {
                 Entry::new((*id, filter.number), filter.delivery(terms)).with(channel, &draft.item())
             });
-            let hold = hold.as_ref().and_then(|hold| hold.fork(deadline));
-            let deliver = Signal::Deliver {
-                request: hold.map(|hold| self.relayed.lock().insert(hold)),
+            let relayed = Relayed {
                 key: session.key.to_string(),
                 session: session.fence.session,
                 entries: entries.collect(),
+                is_held: hold.is_some(),
             };
-            !self.server.cluster.peers.send_protocol_message(holder, TOPIC, &deliver, batch)
+            let reply = self.runtime().relay.call(holder, relayed, self.timeout());
+            let hold = hold.as_ref().and_then(Hold::fork);
+            rt::spawn(async move {
+                if let (true, Some(hold)) = (reply.await, hold) {
+                    hold.release();
+                }
+            });
+            false
         });
     }
 
-    fn receive(
-        &self,
-        key: &str,
-        id: SessionId,
-        entries: Vec<Entry>,
-        waiter: Option<Arc<Waiter>>,
-        batch: &mut Batch,
-    ) {
-        let deadline = batch.now.instant + self.timeout();
-        let hold = || waiter.as_ref().map(|waiter| Hold::new(waiter, deadline));
-        let Some(session) = Key::parse(key).and_then(|key| self.connection_of(key, id)) else {
-            // The client has left. A publisher that waits is refused, and repeats its messages.
-            if hold().is_none() {
-                let progress = Progress { add: entries, ..Progress::default() };
-                self.buffer
-                    .push(Write::Progress(Fence { session: id, token: 0 }, progress), batch.now.instant);
-            }
-            return;
-        };
+    /// Delivers relayed messages. The future returns whether all their holds were released.
+    pub(super) fn receive(&self, relayed: Relayed, batch: &mut Batch) -> impl Future<Output = bool> {
+        let Relayed { key, session: id, entries, is_held } = relayed;
+        let ((sender, refusals), now) = (async_channel::bounded(1), batch.now.instant);
+        let waiter = Arc::new(Waiter::Relay(sender));
+        let hold = || is_held.then(|| Hold::new(&waiter, now + self.timeout()));
 
-        let mut state = session.state.lock();
-        for mut entry in entries {
-            entry.hold = hold();
-            if let Some((channel, draft)) = entry.message.take().as_deref() {
-                session.deliver(&mut state, entry, channel, &draft.item(), batch);
+        if let Some(session) = Key::parse(&key).and_then(|key| self.connection_of(key, id)) {
+            let mut state = session.state.lock();
+            for mut entry in entries {
+                entry.hold = hold();
+                if let Some((channel, draft)) = entry.message.take().as_deref() {
+                    session.deliver(&mut state, entry, channel, &draft.item(), batch);
+                }
             }
+        } else if let Some(hold) = hold() {
+            // The client has left. The publisher is refused, and repeats its messages.
+            drop(hold);
+        } else {
+            let progress = Progress { add: entries, ..Progress::default() };
+            self.buffer.push(Write::Progress(Fence { session: id, token: 0 }, progress), now);
         }
-    }
-
-    /// Returns a waiter whose outcome is sent to the server `to`.
-    fn reply_later(self: &Arc<Self>, to: Arc<str>, request: u64) -> Arc<Waiter> {
-        let (this, (sender, refusals)) = (self.clone(), async_channel::bounded(1));
-        rt::spawn(async move {
-            let reply = Signal::Reply { request, is_released: refusals.recv().await.is_err() };
-            let mut batch = Batch::new(Now::read());
-            this.server.cluster.peers.send_protocol_message(&to, TOPIC, &reply, &mut batch);
-            let _ = this.runtime().writer.hand_over(batch);
-        });
-        Arc::new(Waiter::Relay(sender))
+        async move { refusals.recv().await.is_err() }
     }
 }

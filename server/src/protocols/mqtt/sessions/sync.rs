@@ -84,7 +84,6 @@ impl Task {
                 runtime.writer.pace(&mut batch).await;
             }
             self.commit_buffer(is_awaited).await;
-            mqtt.relayed.lock().expire(Instant::now());
 
             if self.is_stale || is_awaited || refresh.is_some() {
                 self.is_stale = false;
@@ -173,7 +172,7 @@ impl Task {
         let kept = writes.filter_map(|mut write| {
             let is_kept = match &mut write {
                 Write::Enqueue(run) => {
-                    mqtt.relay(run, &mut batch);
+                    mqtt.relay(run);
                     if let Some(hold) = run.hold.as_ref().filter(|_| run.targets.is_empty()) {
                         // Each relayed copy has a hold of its own.
                         hold.release();
