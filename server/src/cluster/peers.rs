@@ -630,13 +630,9 @@ fn deliver_part(
     };
     let wanted = Wanted { plain: run.plain, groups: &run.groups };
     let delivered = hub.channels.deliver(&arrived, wanted, batch);
-    if let Some(hook) = hub.publish_hook.get().filter(|_| !run.groups.is_empty()) {
+    if let Some(hook) = hub.publish_hook.get() {
         let Run { channel, first_id, items, .. } = arrived;
-        hook.assigned(
-            &Accepted { channel, first_id, items, publisher: None, receipt: None },
-            &run.groups,
-            batch,
-        );
+        hook.forwarded(&Accepted { channel, first_id, items, publisher: None, receipt: None }, wanted, batch);
     }
     match delivered {
         Ok(receivers) => {

@@ -44,6 +44,8 @@ const ATTACH_ATTEMPTS: usize = 3;
 pub struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
+    /// Whether the other servers have the same database.
+    is_shared: bool,
     /// The sessions that have their connection here. Nothing is locked inside it.
     connected: Mutex<HashMap<Key, Arc<Session>>>,
     /// The number of connections that are claiming a stored session.
@@ -100,6 +102,7 @@ impl Mqtt {
         Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
+            is_shared: server.engine().is_ok(),
             connected: Mutex::default(),
             opening: AtomicUsize::new(0),
             index: RwLock::default(),

@@ -4,7 +4,7 @@ use super::super::buffer::{Run, Write};
 use super::super::filter::NO_LOCAL;
 use super::super::hold::{Hold, Waiter};
 use super::super::index::{Stored, Target};
-use super::super::message::{self, Terms};
+use super::super::message::Terms;
 use super::super::queue::Entry;
 use super::super::quota;
 use super::super::session::{is_live_only, STORED};
@@ -12,7 +12,7 @@ use super::commit::commit;
 use super::Mqtt;
 use crate::engine::{CommitHook, Hint, Job};
 use hubbub_hub::{
-    memory, Accepted, Batch, Handler, Item, Now, PendingCommand, PublishHook, Subscription, Take,
+    memory, Accepted, Batch, Handler, Item, Now, PendingCommand, PublishHook, Subscription, Take, Wanted,
 };
 use hubbub_shared::access::Kind;
 use hubbub_shared::encoding::MessageRef;
@@ -53,8 +53,10 @@ impl PublishHook for Mqtt {
         absent + self.dispatch(run, targets, batch)
     }
 
-    fn assigned(&self, run: &Accepted<'_>, groups: &[&str], batch: &mut Batch) {
-        if !self.has_targets.load(Ordering::Acquire) {
+    fn forwarded(&self, run: &Accepted<'_>, Wanted { plain, groups }: Wanted<'_>, batch: &mut Batch) {
+        // Without a shared database, the other server does not know the sessions here.
+        let plain = plain && !self.is_shared;
+        if !self.has_targets.load(Ordering::Acquire) || !plain && groups.is_empty() {
             return;
         }
         // The last member here may have left while the run was on its way.
@@ -62,7 +64,7 @@ impl PublishHook for Mqtt {
             !groups.contains(&group)
                 || self.server.hub.channels.share(&target.route().pattern).groups.contains_key(group)
         };
-        self.dispatch(run, self.select(run.channel, false, is_served, batch), batch);
+        self.dispatch(run, self.select(run.channel, plain, is_served, batch), batch);
     }
 }
 
@@ -192,15 +194,14 @@ impl Mqtt {
         session.holder.as_ref().is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
     }
 
-    /// Subscribes a session's proxy to the messages of other servers, which do not know the session if there is no shared
-    /// database.
-    pub(super) fn collect_remote(self: &Arc<Self>, session: &Arc<Stored>, batch: &mut Batch) {
-        let Some(proxy) = session.proxy.as_ref().filter(|_| self.server.engine().is_err()) else { return };
+    /// Subscribes a session's proxy, so that servers without a shared database forward their messages to this one.
+    pub(super) fn announce_interest(&self, session: &Arc<Stored>, batch: &mut Batch) {
+        let Some(proxy) = session.proxy.as_ref().filter(|_| !self.is_shared) else { return };
         for target in Target::all(session).filter(|target| target.route().group.is_none()) {
             batch.worked(STORED);
             let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
-            let handler: Arc<dyn Handler> = Arc::new(Collector { mqtt: self.clone(), target });
-            let subscription = Subscription { number, handler: Some(handler), ..Subscription::to(pattern) };
+            let subscription =
+                Subscription { number, handler: Some(Arc::new(Discard)), ..Subscription::to(pattern) };
             let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, batch.now);
         }
     }
@@ -213,36 +214,16 @@ fn messages<'a>(run: &Accepted<'a>) -> Vec<(MessageId, Terms, &'a Item<'a>)> {
     all.filter(|(_, terms, _)| terms.qos > 0).collect()
 }
 
-/// Dispatches the messages of other servers to one target.
-struct Collector {
-    mqtt: Arc<Mqtt>,
-    target: Target,
-}
+/// Takes no messages. Those for a proxy's session come through [`PublishHook::forwarded`].
+struct Discard;
 
-impl Handler for Collector {
+impl Handler for Discard {
     fn take<'a>(
         &self,
-        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        _: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         _: Option<u64>,
-        batch: &mut Batch,
+        _: &mut Batch,
     ) -> Take {
-        let (Collector { mqtt, target }, mut messages) = (self, messages.peekable());
-        let Some(&MessageRef { channel, origin, id, .. }) = messages.peek() else { return Take::First(0, 0) };
-        if mqtt.server.cluster.peers.is_linked(origin)
-            && !is_live_only(channel)
-            && !target.excludes(channel)
-            && mqtt.may_receive(target)
-        {
-            let items: Vec<_> = messages.map(|one| message::item(&one)).collect();
-            let run = Accepted {
-                channel,
-                first_id: id.unwrap_or_default(),
-                items: &items,
-                publisher: None,
-                receipt: None,
-            };
-            mqtt.dispatch(&run, vec![target.clone()], batch);
-        }
         Take::First(0, 0)
     }
 }

@@ -275,7 +275,7 @@ impl Task {
         batch.worked(2 * STORED);
         let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
         let login: Arc<Login> = server.access.login(principal).into();
-        let needs_proxy = server.engine().is_err() || routes.iter().any(|route| route.group.is_some());
+        let needs_proxy = !self.mqtt.is_shared || routes.iter().any(|route| route.group.is_some());
         let proxy = ClientName::parse(&identity.name).ok().filter(|_| needs_proxy).map(|name| {
             let proxy = server.hub.clients.detached(name, format(Wire::default()), batch.now);
             proxy.set_login(login.clone());
@@ -310,7 +310,7 @@ impl Task {
             old
         };
         if let Some(new) = &new {
-            mqtt.collect_remote(new, batch);
+            mqtt.announce_interest(new, batch);
             self.check_principal(new, batch.now);
         }
         if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref()) {
