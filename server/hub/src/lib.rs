@@ -49,6 +49,7 @@ pub use counters::{Counters, BOUNDS_US};
 pub use format::Format;
 pub use history::{History, Keep, Past, Record, Since};
 pub use log_limit::LogLimit;
+pub use matcher::PatternTree;
 pub use message::{Accepted, Committed, Item, Published, Publisher, Reach, Run, Wanted};
 pub use metadata::{Metadata, MetadataCache, Topic};
 pub use pending::{CommitReceipt, PendingCommand};

@@ -22,6 +22,12 @@ pub struct PatternNode {
     pub remote: RwLock<RemoteShares>,
 }
 
+impl AsRef<Pattern> for PatternNode {
+    fn as_ref(&self) -> &Pattern {
+        &self.pattern
+    }
+}
+
 impl PatternNode {
     fn is_unused(&self) -> bool {
         self.subscribers.read().is_empty() && self.remote.read().is_empty()
@@ -31,13 +37,15 @@ impl PatternNode {
 /// Up to this many patterns are in a list. A guess: a look-up compares the channel with each.
 const LIST: usize = 8;
 
-#[derive(Default)]
-struct Tree {
+type Tree = PatternTree<PatternNode>;
+
+/// Nodes with distinct patterns, indexed by their tokens.
+pub struct PatternTree<T> {
     /// All patterns of this part. If there are branches, only those that have no token for them: one may end here,
     /// and one may continue with `>`.
-    list: Vec<Arc<PatternNode>>,
+    list: Vec<Arc<T>>,
     /// More patterns, by their next token, which may be `*`.
-    branches: HashMap<Box<str>, Tree, foldhash::fast::RandomState>,
+    branches: HashMap<Box<str>, PatternTree<T>, foldhash::fast::RandomState>,
 }
 
 /// All wildcard patterns.
@@ -133,12 +141,11 @@ impl Matcher {
         if let Some(node) = tree.find(pattern) {
             return node;
         }
-        let node = Arc::new(PatternNode {
+        let node = tree.insert(PatternNode {
             pattern: pattern.clone(),
             subscribers: RwLock::default(),
             remote: RwLock::default(),
         });
-        tree.insert(node.clone(), 0);
         self.patterns.fetch_add(1, Ordering::Relaxed);
         self.version.fetch_add(1, Ordering::Release);
         node
@@ -146,7 +153,7 @@ impl Matcher {
 
     fn prune(&self, tree: &mut Tree, node: &PatternNode) {
         if node.is_unused() {
-            tree.remove(&node.pattern, 0);
+            tree.remove(&node.pattern);
             self.patterns.fetch_sub(1, Ordering::Relaxed);
             self.version.fetch_add(1, Ordering::Release);
         }
@@ -163,9 +170,9 @@ impl Matcher {
     /// Finds the patterns that cover a channel.
     pub fn matching(&self, channel: &str) -> Matches {
         let tree = self.tree.read();
-        let mut matches = Matches { version: self.version(), nodes: Vec::new(), compared: 0 };
-        tree.collect(channel, Some(channel), &mut matches);
-        matches
+        let mut nodes = Vec::new();
+        let compared = tree.each_match(channel, &mut |node| nodes.push(node.clone()));
+        Matches { version: self.version(), nodes, compared }
     }
 }
 
@@ -184,12 +191,18 @@ fn token(pattern: &Pattern, depth: usize) -> Option<&str> {
     pattern.as_str().split('.').nth(depth).filter(|token| *token != ">")
 }
 
-impl Tree {
+impl<T> Default for PatternTree<T> {
+    fn default() -> Self {
+        PatternTree { list: Vec::new(), branches: HashMap::default() }
+    }
+}
+
+impl<T: AsRef<Pattern>> PatternTree<T> {
     /// Finds the node of a pattern.
-    fn find(&self, pattern: &Pattern) -> Option<Arc<PatternNode>> {
+    pub fn find(&self, pattern: &Pattern) -> Option<Arc<T>> {
         let mut tree = self;
         for depth in 0.. {
-            if let Some(node) = tree.list.iter().find(|node| node.pattern == *pattern) {
+            if let Some(node) = tree.list.iter().find(|node| T::as_ref(node) == pattern) {
                 return Some(node.clone());
             }
             tree = tree.branches.get(token(pattern, depth)?)?;
@@ -197,35 +210,52 @@ impl Tree {
         None
     }
 
-    /// Adds a pattern that it does not have.
-    fn insert(&mut self, node: Arc<PatternNode>, depth: usize) {
-        match token(&node.pattern, depth).filter(|_| !self.branches.is_empty()) {
-            Some(token) => self.branches.entry(token.into()).or_default().insert(node.clone(), depth + 1),
-            None => self.list.push(node),
+    /// Adds a node whose pattern it does not have, and returns it.
+    pub fn insert(&mut self, node: T) -> Arc<T> {
+        let node = Arc::new(node);
+        self.insert_at(&node, 0);
+        node
+    }
+
+    /// Removes a pattern, and the branches that are empty then.
+    pub fn remove(&mut self, pattern: &Pattern) {
+        self.remove_at(pattern, 0);
+    }
+
+    /// Returns whether it has no nodes.
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty() && self.branches.is_empty()
+    }
+
+    /// Calls `each` with the nodes whose patterns cover a channel. Returns how many patterns it has compared.
+    pub fn each_match(&self, channel: &str, each: &mut impl FnMut(&Arc<T>)) -> usize {
+        self.visit(channel, Some(channel), each)
+    }
+
+    fn insert_at(&mut self, node: &Arc<T>, depth: usize) {
+        match token(T::as_ref(node), depth).filter(|_| !self.branches.is_empty()) {
+            Some(token) => self.branches.entry(token.into()).or_default().insert_at(node, depth + 1),
+            None => self.list.push(node.clone()),
         }
         if self.list.len() > LIST {
-            let (longer, ended) = std::mem::take(&mut self.list)
-                .into_iter()
-                .partition(|node| token(&node.pattern, depth).is_some());
-            self.list = ended;
-            let longer: Vec<Arc<PatternNode>> = longer;
-            for node in longer {
-                let token = token(&node.pattern, depth).unwrap_or_default();
-                self.branches.entry(token.into()).or_default().insert(node.clone(), depth + 1);
+            for node in std::mem::take(&mut self.list) {
+                match token(T::as_ref(&node), depth) {
+                    Some(token) => self.branches.entry(token.into()).or_default().insert_at(&node, depth + 1),
+                    None => self.list.push(node),
+                }
             }
         }
     }
 
-    /// Removes a pattern, and the branches that are empty then.
-    fn remove(&mut self, pattern: &Pattern, depth: usize) {
-        if let Some(at) = self.list.iter().position(|node| node.pattern == *pattern) {
+    fn remove_at(&mut self, pattern: &Pattern, depth: usize) {
+        if let Some(at) = self.list.iter().position(|node| T::as_ref(node) == pattern) {
             self.list.remove(at);
             self.list.shrink_to_fit();
             return;
         }
         let Some(token) = token(pattern, depth) else { return };
         let Some(branch) = self.branches.get_mut(token) else { return };
-        branch.remove(pattern, depth + 1);
+        branch.remove_at(pattern, depth + 1);
         if branch.is_empty() {
             self.branches.remove(token);
             if self.branches.is_empty() {
@@ -234,30 +264,19 @@ impl Tree {
         }
     }
 
-    fn is_empty(&self) -> bool {
-        self.list.is_empty() && self.branches.is_empty()
-    }
-
     fn walk(&self, found: &mut Vec<Pattern>) {
-        found.extend(self.list.iter().map(|node| node.pattern.clone()));
+        found.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
         self.branches.values().for_each(|tree| tree.walk(found));
     }
 
-    /// Finds the patterns that cover a channel. `path` is the part of its name that belongs to this tree. The
-    /// recursion is as deep as the channel has tokens: at most 16.
-    fn collect(&self, channel: &str, path: Option<&str>, found: &mut Matches) {
-        found.compared += self.list.len();
-        found.nodes.extend(self.list.iter().filter(|node| node.pattern.matches(channel)).cloned());
-        let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return };
-        let (token, rest) = match path.split_once('.') {
-            Some((token, rest)) => (token, Some(rest)),
-            None => (path, None),
-        };
-        for token in [token, "*"] {
-            if let Some(branch) = self.branches.get(token) {
-                branch.collect(channel, rest, found);
-            }
-        }
+    /// `path` is the part of the channel's name that belongs to this tree. The recursion is as deep as the channel has
+    /// tokens: at most 16.
+    fn visit(&self, channel: &str, path: Option<&str>, each: &mut impl FnMut(&Arc<T>)) -> usize {
+        self.list.iter().filter(|node| T::as_ref(node).matches(channel)).for_each(&mut *each);
+        let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return self.list.len() };
+        let (token, rest) = path.split_once('.').map_or((path, None), |(token, rest)| (token, Some(rest)));
+        let branches = [token, "*"].into_iter().filter_map(|token| self.branches.get(token));
+        self.list.len() + branches.map(|branch| branch.visit(channel, rest, each)).sum::<usize>()
     }
 }
 

@@ -39,32 +39,10 @@ pub struct Parsed {
     pub parent: Option<Pattern>,
 }
 
-impl Parsed {
-    /// Whether it begins with a wildcard. That does not cover topics that begin with `$`.
-    pub fn begins_wild(&self) -> bool {
-        self.pattern.as_str().starts_with(['*', '>'])
-    }
-
-    /// Whether it covers a channel.
-    pub fn matches(&self, channel: &str) -> bool {
-        !(self.begins_wild() && has_dollar(channel))
-            && self.parent.iter().chain([&self.pattern]).any(|pattern| pattern.matches(channel))
-    }
-}
-
-/// Whether the topic of a channel begins with `$`.
-pub fn has_dollar(channel: &str) -> bool {
-    channel.starts_with("%24")
-}
-
 impl Filter {
     /// Checks and translates it.
     pub fn parse(&self) -> Result<Parsed, Refusal> {
-        let (group, levels) =
-            match self.text.strip_prefix(SHARE).map(|rest| rest.split_once('/').unwrap_or_default()) {
-                Some((group, levels)) => (Some(group), levels),
-                None => (None, &*self.text),
-            };
+        let (group, levels) = self.split();
         let is_wild = |level: &str| level.contains(['+', '#']);
         let is_wrong =
             |group: &str| group.is_empty() || group.len() > 255 || is_wild(group) || self.has(NO_LOCAL);
@@ -78,6 +56,20 @@ impl Filter {
         let pattern = TOPICS.pattern(levels)?;
         let parent = pattern.as_str().strip_suffix(".>").map(Pattern::parse).transpose()?;
         Ok(Parsed { group: group.map(translate::group), pattern, parent })
+    }
+
+    /// Returns whether a channel is left out although the patterns match it: a leading wildcard does not cover topics that
+    /// begin with `$` (MQTT 5.0, section 4.7.2).
+    #[inline]
+    pub fn excludes(&self, channel: &str) -> bool {
+        channel.starts_with("%24") && self.split().1.starts_with(['+', '#'])
+    }
+
+    /// Returns the share name, if there is one, and the levels.
+    fn split(&self) -> (Option<&str>, &str) {
+        let Some(shared) = self.text.strip_prefix(SHARE) else { return (None, &self.text) };
+        let (group, levels) = shared.split_once('/').unwrap_or_default();
+        (Some(group), levels)
     }
 
     /// Whether an option is set.

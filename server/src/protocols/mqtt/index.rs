@@ -2,13 +2,14 @@
 //!
 //! The server that accepts a message looks it up here, and queues it for the sessions that it matches.
 
-use super::filter::{has_dollar, Filter};
+use super::filter::Filter;
 use super::quota::Usage;
 use super::record::Key;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Client, Login};
-use hubbub_shared::names::{is_hubs_own, Pattern};
+use hubbub_hub::{Client, Login, PatternTree};
+use hubbub_shared::names::Pattern;
 use hubbub_store::repository::sessions::{Fence, SessionId};
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
@@ -82,18 +83,13 @@ impl Target {
     pub fn route(&self) -> &StoredRoute {
         &self.session.routes[self.route]
     }
-
-    /// Returns whether a channel that matches the pattern is excluded: a leading wildcard does not cover `$…`.
-    pub fn excludes(&self, channel: &str) -> bool {
-        (has_dollar(channel) || is_hubs_own(channel)) && self.route().pattern.as_str().starts_with(['*', '>'])
-    }
 }
 
 /// The cache.
 #[derive(Default)]
 pub struct Index {
     sessions: HashMap<Key, Arc<Stored>>,
-    root: Node,
+    tree: PatternTree<Subscribers>,
     /// The bytes that each tenant holds.
     pub usage: Usage,
     /// The number of sessions that each tenant has.
@@ -102,10 +98,16 @@ pub struct Index {
     holders: HashMap<Arc<str>, usize>,
 }
 
-#[derive(Default)]
-struct Node {
-    children: HashMap<Box<str>, Node, foldhash::fast::RandomState>,
-    targets: BTreeMap<(SessionId, usize), Target>,
+/// The targets that have one pattern.
+struct Subscribers {
+    pattern: Pattern,
+    targets: RwLock<BTreeMap<(SessionId, usize), Target>>,
+}
+
+impl AsRef<Pattern> for Subscribers {
+    fn as_ref(&self) -> &Pattern {
+        &self.pattern
+    }
 }
 
 impl Index {
@@ -126,14 +128,14 @@ impl Index {
 
     /// Returns whether any subscription may queue messages.
     pub fn has_targets(&self) -> bool {
-        !self.root.children.is_empty()
+        !self.tree.is_empty()
     }
 
     /// Returns the subscriptions with QoS 1 or 2 that cover a channel.
     pub fn matching(&self, channel: &str) -> Vec<Target> {
         let mut found = Vec::new();
-        self.root.collect(channel.split('.'), &mut found);
-        found.retain(|target| !target.excludes(channel));
+        self.tree.each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
+        found.retain(|target| !target.route().filter.excludes(channel));
         found
     }
 
@@ -147,8 +149,12 @@ impl Index {
                 self.holders.extend((count > 1).then(|| (holder, count - 1)));
             }
             for target in Target::all(old) {
-                self.root
-                    .remove(target.route().pattern.as_str().split('.'), (old.fence.session, target.route));
+                let Some(node) = self.tree.find(&target.route().pattern) else { continue };
+                let mut targets = node.targets.write();
+                targets.remove(&(old.fence.session, target.route));
+                if targets.is_empty() {
+                    self.tree.remove(&node.pattern);
+                }
             }
         }
 
@@ -159,34 +165,13 @@ impl Index {
                 *self.holders.entry(holder.clone()).or_default() += 1;
             }
             for target in Target::all(&new) {
-                let tokens = new.routes[target.route].pattern.as_str().split('.');
-                let node =
-                    tokens.fold(&mut self.root, |node, token| node.children.entry(token.into()).or_default());
-                node.targets.insert((new.fence.session, target.route), target);
+                let pattern = &target.route().pattern;
+                let create = || Subscribers { pattern: pattern.clone(), targets: RwLock::default() };
+                let node = self.tree.find(pattern).unwrap_or_else(|| self.tree.insert(create()));
+                node.targets.write().insert((new.fence.session, target.route), target);
             }
             self.sessions.insert(key, new);
         }
         old
-    }
-}
-
-impl Node {
-    fn collect(&self, mut tokens: std::str::Split<'_, char>, found: &mut Vec<Target>) {
-        let Some(token) = tokens.next() else { return found.extend(self.targets.values().cloned()) };
-        if let Some(rest) = self.children.get(">") {
-            found.extend(rest.targets.values().cloned());
-        }
-        for child in [token, "*"].into_iter().filter_map(|token| self.children.get(token)) {
-            child.collect(tokens.clone(), found);
-        }
-    }
-
-    fn remove(&mut self, mut tokens: std::str::Split<'_, char>, key: (SessionId, usize)) {
-        let Some(token) = tokens.next() else { return drop(self.targets.remove(&key)) };
-        let Some(child) = self.children.get_mut(token) else { return };
-        child.remove(tokens, key);
-        if child.children.is_empty() && child.targets.is_empty() {
-            self.children.remove(token);
-        }
     }
 }

@@ -32,7 +32,8 @@ impl Scan {
         let Some((channel, message)) = retained.next(&self.prefix, &self.after) else { return false };
         batch.worked(STORED / 4);
         if message.expires_ms > batch.now.unix_ms
-            && self.parsed.matches(&channel)
+            && self.parsed.parent.iter().chain([&self.parsed.pattern]).any(|it| it.matches(&channel))
+            && !self.filter.excludes(&channel)
             && session.may_read(&channel)
         {
             let (draft, number) = (&message.draft, self.filter.number);

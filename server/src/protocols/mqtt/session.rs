@@ -4,7 +4,7 @@
 //! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
 
 use super::buffer::{Buffer, Progress, Write};
-use super::filter::{has_dollar, Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
+use super::filter::{Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
 use super::message::{self, Delivery, Terms};
 use super::packet::PUBREL;
 use super::queue::{Acked, Entry, EntryId, Queue};
@@ -185,7 +185,6 @@ impl Session {
         let route = Route {
             session: self.clone(),
             filter: filter.clone(),
-            begins_wild: parsed.begins_wild(),
             is_shared: filter.qos() == 0 && takes_all,
             is_indexed: self.fence.is_some() && parsed.group.is_none(),
         };
@@ -416,7 +415,6 @@ impl Session {
 struct Route {
     session: Arc<Session>,
     filter: Filter,
-    begins_wild: bool,
     /// Whether the client gets the same bytes as others, and the session has nothing to do.
     is_shared: bool,
     /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
@@ -432,7 +430,7 @@ impl Handler for Route {
     ) -> Take {
         let (Route { session, filter, .. }, mut messages) = (self, messages.peekable());
         if filter.has(NO_LOCAL) && publisher == Some(session.client.key)
-            || self.begins_wild && messages.peek().is_some_and(|first| has_dollar(first.channel))
+            || messages.peek().is_some_and(|first| filter.excludes(first.channel))
         {
             return Take::First(0, 0);
         }
