@@ -227,11 +227,13 @@ impl<'a> Workload<'a> {
 
     /// Schedules a message. Some are cancelled through another server, at about the time when they are due.
     fn schedule(&self, rng: &mut Rng) -> Result<(), Error> {
-        let (id, delay_ms) = (self.next_id(), rng.u64(100..2_000));
+        // The faults of a round wait for its first cancellation, which must be in time on a busy machine too.
+        let is_first = self.journal.ledger().acknowledged(Kind::Cancellation) == 0;
+        let (id, delay_ms) = (self.next_id(), if is_first { 20_000 } else { rng.u64(100..2_000) });
         let schedule = json!({"channel": ALARMS, "at": format!("{delay_ms}ms"), "data": id});
         let scheduled: ScheduleReply =
             block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("schedule", schedule))?;
-        if rng.u32(..3) > 0 {
+        if !is_first && rng.u32(..3) > 0 {
             self.journal.note(Fact::Acknowledged(Kind::Schedule, id));
             return Ok(());
         }
