@@ -23,6 +23,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/014_gaps.sql"),
     include_str!("../migrations/015_position_view.sql"),
     include_str!("../migrations/016_wills.sql"),
+    include_str!("../migrations/017_merged_path.sql"),
     include_str!("../migrations/018_empty_staging.sql"),
     // Append here.
 ];

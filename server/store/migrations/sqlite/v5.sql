@@ -20,7 +20,7 @@ CREATE TABLE cluster_secret (
 INSERT INTO cluster_secret VALUES (lower(hex(randomblob(32))), 0);
 
 -- The files that `hubbubd migrate` has merged into this one, by their server numbers.
-CREATE TABLE merged_file (server INTEGER PRIMARY KEY, path TEXT) STRICT;
+CREATE TABLE merged_file (server INTEGER PRIMARY KEY) STRICT;
 
 -- Each running process holds the lock of one slot, and puts that row's number into its message ids.
 DROP VIEW history;

@@ -51,10 +51,9 @@ impl Sqlite {
         let path = &*source.to_string_lossy();
         let merged_from = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number WHERE slot = 0";
         if let Some(row) = transaction.query_opt(merged_from, &[])? {
-            let earlier: &str = row.get(0)?;
-            if earlier == path {
+            let Some(earlier) = row.get::<Option<&str>>(0)?.filter(|earlier| *earlier != path) else {
                 return Ok(false);
-            }
+            };
             let message = format!(
                 "it has the same server number as the file from {earlier}, so one is probably a copy of the other, and \
                  their message ids would collide. Move its channels with `hubbub history --export` and `hubbub import`"
