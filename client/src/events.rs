@@ -27,8 +27,7 @@ impl Item for Delivery {
     fn cost(&self) -> usize {
         match self {
             Delivery::Message(message) => {
-                let headers = message.headers.iter().flatten();
-                let headers: usize = headers.map(|(k, v)| k.len() + v.len() + 64).sum();
+                let headers = message.headers.bytes();
                 size_of::<Delivery>() + message.data.get().len() + message.channel.len() + 128 + headers
             }
             _ => 0,

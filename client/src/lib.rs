@@ -69,6 +69,7 @@ pub use error::Error;
 pub use events::{Delivery, Event, Events, Gap};
 pub use hubbub_shared::cursor::Cursor;
 pub use hubbub_shared::event::{Closing, Direct, Message, Notice};
+pub use hubbub_shared::message::Headers;
 pub use hubbub_shared::message_id::MessageId;
 pub use hubbub_shared::{notification, reply, Code, Fingerprint, Refusal};
 pub use options::Options;

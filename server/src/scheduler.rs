@@ -70,7 +70,7 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
     while due.peek().is_some() {
         let (mut batch, mut bytes, mut receipts) = (Batch::new(Now::read()), 0, Vec::new());
         while let Some((lease, schedule)) = due.next_if(|_| bytes <= server.hub.limits.max_queue / 8) {
-            let item = schedule.item();
+            let item = schedule.message.item();
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
             let receipt = server.publish_scheduled(&schedule, lease, &mut batch);
             receipts.push((lease, schedule, receipt));

@@ -1,13 +1,13 @@
 //! Events and replies as the client library parses them. The server writes the same shapes through
 //! [`crate::encoding`], without these types.
 
-use crate::encoding::{json, MessageRef, Payload};
+use crate::encoding::{MessageRef, Payload};
+use crate::message::headers::Headers;
 use crate::message_id::MessageId;
 use crate::notification::Notification;
 use crate::refusal::Refusal;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 
 /// Anything that the hub sends to a JSON or frame client: the reply to a command, or an event.
 #[derive(Debug)]
@@ -103,8 +103,8 @@ pub struct Message {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
     /// Headers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub headers: Option<BTreeMap<String, String>>,
+    #[serde(default, skip_serializing_if = "Headers::is_none")]
+    pub headers: Headers<'static>,
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
@@ -123,8 +123,6 @@ fn is_zero(attempt: &u32) -> bool {
 impl Message {
     /// A message as the server has it.
     pub fn of(message: &MessageRef<'_>) -> Option<Message> {
-        let mut data = Vec::new();
-        json::push_payload(message.payload, &mut data);
         Some(Message {
             channel: message.channel.to_owned(),
             from: message.from.to_owned(),
@@ -132,27 +130,22 @@ impl Message {
             origin: message.origin.to_owned(),
             at: message.at.to_owned(),
             id: message.id,
-            data: String::from_utf8(data).ok().and_then(|data| RawValue::from_string(data).ok())?,
+            data: message.payload.to_json()?,
             via: message.via.map(str::to_owned),
-            headers: message.headers.and_then(|headers| serde_json::from_str(headers).ok()),
+            headers: Headers::trusted(message.headers).into_owned(),
             reply: message.reply.map(str::to_owned),
             delivery: None,
             attempt: 0,
         })
     }
 
-    /// Its headers as a JSON object, for [`Message::to_ref`].
-    pub fn headers_json(&self) -> Option<String> {
-        self.headers.as_ref().and_then(|headers| serde_json::to_string(headers).ok())
-    }
-
     /// What its headers say about how to show it.
     pub fn notification(&self) -> Notification<'_> {
-        self.headers.as_ref().map(Notification::of).unwrap_or_default()
+        Notification::read(&self.headers)
     }
 
     /// The message, ready to be encoded.
-    pub fn to_ref<'a>(&'a self, headers: Option<&'a str>) -> MessageRef<'a> {
+    pub fn to_ref(&self) -> MessageRef<'_> {
         MessageRef {
             channel: &self.channel,
             from: &self.from,
@@ -162,7 +155,7 @@ impl Message {
             at: &self.at,
             payload: Payload::Json(self.data.get()),
             via: self.via.as_deref(),
-            headers,
+            headers: self.headers.as_json(),
             reply: self.reply.as_deref(),
         }
     }
@@ -207,7 +200,7 @@ impl Message {
 #[serde(default, deny_unknown_fields)]
 struct Tail {
     via: Option<String>,
-    headers: Option<BTreeMap<String, String>>,
+    headers: Headers<'static>,
     reply: Option<String>,
     delivery: Option<String>,
     attempt: u32,

@@ -15,6 +15,7 @@ pub mod fingerprint;
 pub mod fleet;
 pub mod legacy;
 pub mod limits;
+pub mod message;
 pub mod message_id;
 pub mod names;
 pub mod notification;

@@ -1,7 +1,7 @@
 //! What the standard headers of a message mean: its title, priority, tags, links and files. Everything that shows
 //! messages reads them here. Headers are written by others, so an invalid value is as if it were absent.
 
-use crate::encoding::scan::{string, Scanner};
+use crate::message::headers::Headers;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -124,21 +124,10 @@ impl Action {
 }
 
 impl<'a> Notification<'a> {
-    /// Reads a message's headers: a JSON object of strings.
-    pub fn read(headers: Option<&'a str>) -> Notification<'a> {
+    /// Reads a message's headers.
+    pub fn read(headers: &'a Headers<'_>) -> Notification<'a> {
         let mut read = Notification::default();
-        // The hub has checked them. If it had not, what comes before an error would count.
-        let _ = Scanner::new(headers.unwrap_or("{}")).object(|name, value| {
-            string(value).into_iter().for_each(|value| read.set(name, value));
-            Ok(())
-        });
-        read
-    }
-
-    /// Reads headers that are parsed already.
-    pub fn of(headers: &'a BTreeMap<String, String>) -> Notification<'a> {
-        let mut read = Notification::default();
-        headers.iter().for_each(|(name, value)| read.set(name, Cow::Borrowed(value)));
+        headers.for_each(|name, value| read.set(name, value));
         read
     }
 
@@ -211,11 +200,9 @@ mod tests {
             "icon": "https://door/icon.png", "actions": actions.to_string(), "sequence": "door-1",
             "content-type": "text/markdown; charset=utf-8", "attachment": attachment.to_string(), "branch": "main",
         });
-        let headers = headers.to_string();
-        let read = Notification::read(Some(&headers));
+        let headers = Headers::trusted(Some(headers.to_string()));
+        let read = Notification::read(&headers);
         assert_eq!(read.title.as_deref(), Some("The \"door\""));
-        let parsed = serde_json::from_str(&headers).expect("an object of strings");
-        assert_eq!(format!("{:?}", Notification::of(&parsed)), format!("{read:?}"));
         assert_eq!((read.priority, read.is_markdown), (Some(4), true));
         assert_eq!(read.tags, ["warning", "door"]);
         assert_eq!(read.click.as_deref(), Some("https://door"));
@@ -243,8 +230,8 @@ mod tests {
             json!([action("view"), action("view"), action("view"), action("view")]),
         ];
         for actions in bad_actions {
-            let headers = json!({"actions": actions.to_string()}).to_string();
-            assert!(Notification::read(Some(&headers)).actions.is_none(), "{actions}");
+            let headers = Headers::trusted(Some(json!({"actions": actions.to_string()}).to_string()));
+            assert!(Notification::read(&headers).actions.is_none(), "{actions}");
         }
         for (name, value) in [
             ("title", " "),
@@ -259,11 +246,11 @@ mod tests {
             ("attachment", r#"{"name":"a"}"#),
             ("sequence", ""),
         ] {
-            let headers = json!({ name: value }).to_string();
-            let read = format!("{:?}", Notification::read(Some(&headers)));
-            assert_eq!(read, format!("{:?}", Notification::default()), "{headers}");
+            let headers = Headers::trusted(Some(json!({ name: value }).to_string()));
+            let read = format!("{:?}", Notification::read(&headers));
+            assert_eq!(read, format!("{:?}", Notification::default()), "{headers:?}");
         }
-        assert!(Notification::read(Some("[1")).title.is_none());
+        assert!(Notification::read(&Headers::trusted(Some("[1"))).title.is_none());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::access::{Access, Rule};
 use crate::event::Message;
 use crate::fingerprint::Fingerprint;
 use crate::limits::Limits;
+use crate::message::headers::Headers;
 use crate::message_id::MessageId;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -375,8 +376,8 @@ pub struct ScheduleInfo {
     /// The payload, as it was written.
     pub data: Box<RawValue>,
     /// Headers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub headers: Option<Box<RawValue>>,
+    #[serde(default, skip_serializing_if = "Headers::is_none")]
+    pub headers: Headers<'static>,
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,

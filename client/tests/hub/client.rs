@@ -53,7 +53,7 @@ fn a_message_arrives_with_everything_that_was_given() {
             let Some(Delivery::Message(message)) = sub.next().await else { panic!("a message") };
             assert_eq!((message.channel.as_str(), message.from.as_str(), message.seq), ("ops", "alice", 1));
             assert_eq!(message.data.get(), r#"{"build":512}"#);
-            assert_eq!(message.headers.unwrap()["kind"], "ci");
+            assert_eq!(message.headers.get("kind").unwrap(), "ci");
             assert_eq!(message.reply.as_deref(), Some("answers"));
         }
     });

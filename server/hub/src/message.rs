@@ -6,28 +6,9 @@ use crate::client::Client;
 use crate::once::Keys;
 use crate::pending::{CommitReceipt, PendingCommand};
 use crate::time::Stamp;
-use hubbub_shared::encoding::Payload;
+pub use hubbub_shared::message::Item;
 use hubbub_shared::message_id::MessageId;
-use std::borrow::Cow;
 use std::sync::Arc;
-
-/// One message, without the fields that its whole run has in common.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Item<'a> {
-    /// The payload.
-    pub payload: Payload<'a>,
-    /// Headers: a JSON object of strings.
-    pub headers: Option<&'a str>,
-    /// The channel to reply to.
-    pub reply: Option<Cow<'a, str>>,
-}
-
-impl<'a> Item<'a> {
-    /// A message without headers.
-    pub fn new(payload: Payload<'a>) -> Item<'a> {
-        Item { payload, headers: None, reply: None }
-    }
-}
 
 /// Who publishes a run.
 pub struct Publisher<'a> {

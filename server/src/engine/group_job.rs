@@ -1,12 +1,13 @@
 //! Encodes channel messages as the jobs of consumer groups. A job's key is the id of its message.
 
-use hubbub_shared::encoding::{Payload, PayloadKind};
+use hubbub_shared::message::Item;
 use hubbub_shared::message_id::MessageId;
-use hubbub_store::repository::queue::{Job, NewJob, QueueId};
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
 use serde::{Deserialize, Serialize};
 
-/// The metadata of a job: its message without the channel and the payload.
+/// The fields that the hub adds to a message when it accepts it. They are the [`envelope`] of its jobs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Envelope {
     /// The id of the message.
@@ -19,14 +20,6 @@ pub struct Envelope {
     pub at_ms: i64,
     /// The name of its publisher.
     pub from: String,
-    /// How to read the payload.
-    pub kind: PayloadKind,
-    /// Its headers, as a JSON object.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub headers: Option<String>,
-    /// The channel to reply to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reply: Option<String>,
     /// Set once the job is out of attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
@@ -44,16 +37,16 @@ pub struct Failure {
 }
 
 impl Envelope {
-    /// Decodes a job into its envelope, channel and payload. Returns `None` if the row is damaged.
-    pub fn decode(job: &Job) -> Option<(Envelope, &str, Payload<'_>)> {
-        let envelope: Envelope = serde_json::from_str(&job.metadata).ok()?;
-        let payload = Payload::new(envelope.kind, &job.payload)?;
-        Some((envelope, job.channel.as_deref()?, payload))
-    }
-
-    /// Encodes it as the metadata of a job.
-    pub fn encode(&self) -> String {
-        serde_json::to_string(self).expect("an envelope serializes to JSON")
+    /// Returns that of a stored message. `server` completes its id, unless the record names another server.
+    pub fn new(record: &Record<'_>, server: u16) -> Envelope {
+        Envelope {
+            id: MessageId { place: record.place, server: record.server.unwrap_or(server) },
+            origin: record.origin.to_owned(),
+            seq: record.seq,
+            at_ms: record.at_ms,
+            from: record.from.to_owned(),
+            failure: None,
+        }
     }
 }
 
@@ -70,24 +63,18 @@ pub struct GroupJob {
 }
 
 impl GroupJob {
-    /// Encodes a message. `server` completes its id, unless the record names another server.
+    /// Encodes a stored message. `server` is that of [`Envelope::new`].
     pub fn new(channel: &str, record: &Record<'_>, server: u16) -> GroupJob {
-        let envelope = Envelope {
-            id: MessageId { place: record.place, server: record.server.unwrap_or(server) },
-            origin: record.origin.to_owned(),
-            seq: record.seq,
-            at_ms: record.at_ms,
-            from: record.from.to_owned(),
-            kind: record.payload.kind(),
-            headers: record.headers.map(str::to_owned),
-            reply: record.reply.map(str::to_owned),
-            failure: None,
-        };
+        GroupJob::encode(channel, &Envelope::new(record, server), record.item())
+    }
+
+    /// Encodes a message.
+    pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
         GroupJob {
             key: envelope.id.to_string(),
             channel: channel.to_owned(),
-            metadata: envelope.encode(),
-            payload: record.payload.as_bytes().into(),
+            payload: item.payload.as_bytes().into(),
+            metadata: envelope::encode(envelope, item),
             due_ms: None,
             attempts: 0,
         }

@@ -14,7 +14,8 @@ use hubbub_hub::{AccountId, Batch, Client, Now, Stamp};
 use hubbub_shared::encoding::Direct;
 use hubbub_shared::names::fold;
 use hubbub_shared::refusal::Refusal;
-use hubbub_store::repository::inbox::{self, Message};
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::inbox::{self, Envelope};
 use hubbub_store::repository::queue::{self, Claim, Job, Lease};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -144,11 +145,10 @@ async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<
 async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc<Client>, jobs: Vec<Job>) {
     let (hub, mut batch) = (&writer.hub, Batch::new(Now::read()));
     let is_queued = is_reader(&client, account)
-        && jobs.iter().all(|job| match Message::decode(job) {
-            Ok(Message { from, at_ms, payload }) => {
-                let at = Stamp::of(at_ms);
-                let direct =
-                    Direct { from: &from, origin: &hub.origin, at: at.as_str(), payload: payload.get() };
+        && jobs.iter().all(|job| match envelope::decode(job) {
+            Ok((Envelope { from, at_ms }, message)) => {
+                let (at, payload) = (Stamp::of(at_ms), message.payload.get());
+                let direct = Direct { from: &from, origin: &hub.origin, at: at.as_str(), payload };
                 hub.direct(&client, direct, &mut batch).is_ok()
             }
             Err(error) => {

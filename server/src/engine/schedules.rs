@@ -2,9 +2,9 @@
 
 use super::{Engine, Queue, Timer, POLL_INTERVAL};
 use hubbub_hub::quota::{exceeded, network, Tenant};
-use hubbub_hub::{memory, Item, Principal};
-use hubbub_shared::encoding::{Payload, PayloadKind};
+use hubbub_hub::{memory, Principal};
 use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_PER_TENANT};
+use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::queue::{self, QueueId};
@@ -22,7 +22,7 @@ const PAGE: usize = 1_000;
 /// A scheduled message.
 pub type Schedule = Timer<Envelope>;
 
-/// Everything about a scheduled message but its channel and payload.
+/// The sender and the times of a scheduled message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The id of the schedule. The message gets another one when it is published.
@@ -38,14 +38,6 @@ pub struct Envelope {
     pub from: String,
     /// The identity that it is authorized with.
     pub sender: Sender,
-    /// How to read the payload.
-    pub kind: PayloadKind,
-    /// A JSON object of strings.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub headers: Option<String>,
-    /// The channel to reply to.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reply: Option<String>,
 }
 
 /// The identity that a schedule is authorized with.
@@ -76,7 +68,7 @@ impl Sender {
 
 impl Schedule {
     /// Creates a schedule. `scope` is the namespace of the sender's keys; without a key, the id serves as one.
-    pub fn new(scope: &str, channel: &str, envelope: Envelope, payload: Vec<u8>) -> Schedule {
+    pub fn new(scope: &str, channel: &str, envelope: Envelope, message: Message<'_>) -> Schedule {
         let key = envelope.key.clone().unwrap_or_else(|| envelope.id.to_string());
         Timer {
             key: scoped_key(scope, channel, &key),
@@ -84,20 +76,13 @@ impl Schedule {
             channel: Some(channel.to_owned()),
             due_ms: envelope.at_ms,
             value: envelope,
-            payload,
+            message: message.into_owned(),
         }
     }
 
     /// Returns the channel to publish to.
     pub fn channel(&self) -> &str {
         self.channel.as_deref().unwrap_or_default()
-    }
-
-    /// Returns the message.
-    pub fn item(&self) -> Item<'_> {
-        let Envelope { kind, headers, reply, .. } = &self.value;
-        let payload = Payload::new(*kind, &self.payload).unwrap_or(Payload::Text(""));
-        Item { payload, headers: headers.as_deref(), reply: reply.as_deref().map(Into::into) }
     }
 
     /// Writes the schedule without checking quotas, and replaces the one with the same key.
@@ -144,7 +129,7 @@ impl Schedules {
         delay: Option<Duration>,
         tenant: Tenant,
     ) -> Result<(MessageId, i64), Refusal> {
-        if !self.engine.store.has_room(new.payload.len()) {
+        if !self.engine.store.has_room(new.message.payload.get().len()) {
             return Err(memory::refusal());
         }
         let cached_total = self.total.clone();

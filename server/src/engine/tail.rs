@@ -5,7 +5,7 @@ use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Batch, Farewell, Hub, Item, Now, Run, Stamp};
+use hubbub_hub::{Batch, Farewell, Hub, Now, Run, Stamp};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::history::{self, Query};
@@ -68,7 +68,7 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
             // Two connections may publish under the same name.
             let boundary = tail.lock().run_boundary(first.place);
             let length = boundary.map_or(rest.len(), |end| rest.len().min((end - first.place) as usize));
-            let items: Vec<_> = rest[..length].iter().map(|(_, record)| item(record)).collect();
+            let items: Vec<_> = rest[..length].iter().map(|(_, record)| record.item()).collect();
             let run = Run {
                 channel,
                 origin,
@@ -104,9 +104,4 @@ fn close_lagging(hub: &Hub, batch: &mut Batch) {
         }
         hub.channels.tail.lock().remove_lagging(key);
     }
-}
-
-fn item<'a>(record: &Record<'a>) -> Item<'a> {
-    let Record { payload, headers, reply, .. } = *record;
-    Item { payload, headers, reply: reply.map(Into::into) }
 }

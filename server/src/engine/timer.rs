@@ -1,12 +1,14 @@
 //! Durable timers: jobs of the durable queue with a key and a due time, which fire on any one server.
 
+use hubbub_shared::message::Message;
+use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{Job, NewJob};
-use hubbub_store::{Error, Kind};
+use hubbub_store::Error;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 
-/// A timer that carries a value of type `T`.
-#[derive(Debug, Clone, Default, PartialEq)]
+/// A timer that carries a message in an [`envelope`] of type `T`.
+#[derive(Debug, Clone, PartialEq)]
 pub struct Timer<T> {
     /// Identifies the timer within its [`Queue`](super::Queue). Setting a timer replaces the one with the same key.
     pub key: String,
@@ -17,32 +19,31 @@ pub struct Timer<T> {
     /// When it fires by the database clock, in milliseconds since the Unix epoch. For a timer that has fired, this is when
     /// its lease expires.
     pub due_ms: i64,
-    /// Stored as JSON.
+    /// The envelope.
     pub value: T,
-    /// Stored verbatim.
-    pub payload: Vec<u8>,
+    /// The message.
+    pub message: Message<'static>,
 }
 
 impl<T: Serialize + DeserializeOwned> Timer<T> {
     /// Calls `work` with the timer's job, for use inside a transaction.
     pub fn with_job<R>(&self, work: impl FnOnce(NewJob<'_>) -> R) -> R {
-        let metadata = serde_json::to_string(&self.value).expect("the value of a timer serializes to JSON");
         work(NewJob {
             key: Some(&self.key),
             owner: self.owner.as_deref(),
             channel: self.channel.as_deref(),
             due_ms: Some(self.due_ms),
             attempts: 0,
-            metadata: &metadata,
-            payload: &self.payload,
+            metadata: &envelope::encode(&self.value, self.message.item()),
+            payload: self.message.payload.get().as_bytes(),
         })
     }
 
-    /// Decodes a stored job. Fails with [`Kind::Damaged`] if it does not hold a `T`.
+    /// Decodes a stored job. Fails like [`envelope::decode`].
     pub fn from_job(job: Job) -> Result<Timer<T>, Error> {
-        let value = serde_json::from_str(&job.metadata)
-            .map_err(|error| Error::new(Kind::Damaged, format!("a timer is unreadable: {error}")))?;
-        let Job { key, owner, channel, due_ms, payload, .. } = job;
-        Ok(Timer { key: key.unwrap_or_default(), owner, channel, due_ms, value, payload })
+        let (value, message) = envelope::decode(&job)?;
+        let message = message.into_owned();
+        let Job { key, owner, channel, due_ms, .. } = job;
+        Ok(Timer { key: key.unwrap_or_default(), owner, channel, due_ms, value, message })
     }
 }

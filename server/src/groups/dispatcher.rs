@@ -12,8 +12,8 @@ use futures::future::{select, Either, FutureExt};
 use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
 use hubbub_hub::{Batch, Now, Stamp};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::{self, Claim, Job, Lease};
+use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeSet, HashMap};
 use std::pin::pin;
@@ -265,7 +265,8 @@ impl Dispatcher {
         let Lease { job: id, fence } = job.lease;
         let leased = LeasedJob { group: group.clone(), id, fence, attempt: job.attempts };
         let deliveries = &self.server.hub.groups.deliveries;
-        let Some((envelope, channel, payload)) = Envelope::decode(job) else {
+        let (Ok((envelope, message)), Some(channel)) = (envelope::decode::<Envelope>(job), &job.channel)
+        else {
             log::error!(group = &*group.key.1, job = id; "deleting a job whose row in the database is damaged");
             let completion = Completion { job: leased, disposition: Disposition::Ack, on_commit: None };
             return deliveries.restore_completions(vec![completion]);
@@ -279,10 +280,10 @@ impl Dispatcher {
             id: Some(envelope.id),
             origin: &envelope.origin,
             at: at.as_str(),
-            payload,
+            payload: message.payload.get(),
             via: None,
-            headers: envelope.headers.as_deref(),
-            reply: envelope.reply.as_deref(),
+            headers: message.headers.as_json(),
+            reply: message.reply.as_deref(),
         };
         deliveries.deliver(leased, &message, batch);
     }

@@ -173,9 +173,8 @@ impl Context {
         let now = MessageId::place_at(self.server.hub.channels.history.clock_ms(Now::read().unix_ms));
         let backfills = store.query(tenant, move |sql| groups::backfills(sql, now)).await?;
         let has_backfills = !backfills.is_empty();
-        let server = self.server.hub.channels.history.id(0).server;
         for backfill in backfills {
-            self.engine.advance_backfill(backfill, server, tenant).await?;
+            self.engine.advance_backfill(backfill, tenant).await?;
         }
         Ok(store.transact_relaxed(|sql| groups::purge(sql, PURGE_BATCH)).await? || has_backfills)
     }

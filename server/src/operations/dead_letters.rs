@@ -7,14 +7,15 @@ use super::context::{Result, Server};
 use super::publish::Receipt;
 use crate::engine::{Envelope, Failure};
 use hubbub_hub::groups::ConsumerGroup;
-use hubbub_hub::{Batch, Item, Principal};
+use hubbub_hub::{Batch, Principal};
 use hubbub_shared::limits::MAX_READER_DEAD_LETTER_BYTES;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::{self, Job, Lease};
+use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
-use std::collections::{BTreeMap, HashSet};
+use serde_json::{json, Value};
+use std::collections::HashSet;
 
 /// The quotas that limit the dead letters of a group: each is a scope and its bytes per 30 days.
 #[derive(Clone, Default)]
@@ -45,10 +46,10 @@ impl DeadLetterQuotas {
             fits = fits && groups::charge_dead_letter(sql, scope, bytes, *limit)?;
         }
 
-        match serde_json::from_str::<Envelope>(&metadata) {
-            Ok(envelope) if fits => {
-                let envelope = Envelope { failure: Some(failure.clone()), ..envelope };
-                groups::dead_letter(sql, lease.job, &envelope.encode()).map(|()| Staged::Queued)
+        match serde_json::from_str(&metadata) {
+            Ok(Value::Object(mut metadata)) if fits => {
+                metadata.insert("failure".to_owned(), json!(failure));
+                groups::dead_letter(sql, lease.job, &json!(metadata).to_string()).map(|()| Staged::Queued)
             }
             _ => queue::ack(sql, &[lease]).map(|_| Staged::Discarded),
         }
@@ -90,24 +91,19 @@ impl Server {
     /// # Errors
     /// `internal` if the job is damaged. Other errors are temporary.
     pub fn publish_dead_letter(&self, job: &Job, batch: &mut Batch) -> Result<Receipt> {
-        let Some((Envelope { from, headers, reply, failure: Some(failure), .. }, source, payload)) =
-            Envelope::decode(job)
+        let (Ok((Envelope { from, failure: Some(failure), .. }, mut message)), Some(source)) =
+            (envelope::decode(job), &job.channel)
         else {
             return Err(Refusal::new(Code::Internal, "its row in the database is damaged"));
         };
-
-        let headers = headers.and_then(|headers| serde_json::from_str(&headers).ok());
-        let mut headers: BTreeMap<String, String> = headers.unwrap_or_default();
-        headers.insert("reason".to_owned(), failure.reason);
-        headers.insert("channel".to_owned(), source.to_owned());
-        headers.insert("attempts".to_owned(), failure.attempts.to_string());
-        let headers = serde_json::to_string(&headers).expect("strings serialize to JSON");
+        message.headers.set("attempts", &failure.attempts.to_string());
+        message.headers.set("channel", source);
+        message.headers.set("reason", &failure.reason);
 
         let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), batch.now)?;
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
-        let item = Item { payload, headers: Some(&headers), reply: reply.map(Into::into) };
         batch.worked(job.payload.len());
         batch.ran_command();
-        self.publish_authorized(&channel, &from, item, Some(job.lease), batch)
+        self.publish_authorized(&channel, &from, message.item(), Some(job.lease), batch)
     }
 }

@@ -179,8 +179,8 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
     server.may_join(login, &key)?;
 
     if !is_delete {
-        let (number, tenant) = (server.hub.channels.history.id(0).server, server.tenant_of(caller).id);
-        let retry = async move { engine.retry_dead_letters(group, number, tenant).await };
+        let tenant = server.tenant_of(caller).id;
+        let retry = async move { engine.retry_dead_letters(group, tenant).await };
         return later(call.asker(), retry, |_, retried| done(format!("dead letters retried: {}", retried?)));
     }
 

@@ -82,5 +82,5 @@ fn item<'a>(record: &Record<'a>) -> Item<'a> {
         Payload::Json(raw) if Scanner::new(&format!("[{raw}]")).value().is_err() => Payload::Text(raw),
         payload => payload,
     };
-    Item { payload, headers: record.headers, reply: record.reply.map(Into::into) }
+    Item { payload, ..record.item() }
 }

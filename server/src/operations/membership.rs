@@ -98,8 +98,8 @@ impl Opening {
             id_lead_ms: server.hub.channels.history.clock_ms(asker.batch.now.unix_ms)
                 - asker.batch.now.unix_ms,
         };
-        let (number, tenant) = (server.hub.channels.history.id(0).server, server.tenant_of(caller).id);
-        later(asker, request.commit(engine, number, tenant), move |asker, rows| {
+        let tenant = server.tenant_of(caller).id;
+        later(asker, request.commit(engine, tenant), move |asker, rows| {
             let hub = &asker.server.hub;
             for row in rows? {
                 hub.groups.add(group_definition(row), &hub.channels, asker.batch)?;
@@ -142,7 +142,7 @@ fn join_at(time: Instant, join: Join, asker: Asker<'_>) -> Result<Outcome> {
 impl Request {
     /// Commits the request, and returns the current rows. A new group with `since` gets its first page of history, so
     /// that its members begin with the oldest messages.
-    async fn commit(self, engine: Engine, server: u16, tenant: u64) -> Result<Vec<Group>> {
+    async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
         engine.hints.announce(Hint::Groups);
 
@@ -151,7 +151,7 @@ impl Request {
         }
         for backfill in backfills {
             // After an error, the maintenance task of any server resumes it.
-            let _ = engine.advance_backfill(backfill, server, tenant).await;
+            let _ = engine.advance_backfill(backfill, tenant).await;
         }
         Ok(rows)
     }

@@ -44,7 +44,7 @@ pub use logins::Check;
 pub use membership::group_definition;
 pub use metadata::ChannelUpdate;
 pub use ongoing::Ongoing;
-pub use publish::{check_headers, publish_one, Grant, Messages, Receipt};
+pub use publish::{publish_one, Grant, Messages, Receipt};
 pub use replay::Start;
 pub use schedules::{cancel_notification, schedule_notification};
 pub use server::DEFAULT_DRAIN;

@@ -4,11 +4,12 @@
 use super::context::{later, Asker, Outcome, Result};
 use crate::cluster::hints::Hint;
 use hubbub_hub::quota::Tenant;
+use hubbub_hub::Item;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::{fold, quote};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{MsgReply, Reply};
-use hubbub_store::repository::inbox::{self, Message, Usage};
+use hubbub_store::repository::inbox::{self, Envelope, Usage};
 use hubbub_store::repository::{lock_hub, queue};
 use std::time::Instant;
 
@@ -45,8 +46,9 @@ pub(super) fn store(
 
     let serial = server.access.records().account(to).ok_or_else(|| deleted(to))?.serial;
     let (sender, capacity) = (server.tenant_of(caller), hub.limits.max_memory / MEMORY_SHARE);
-    let message = Message { from: caller.name.to_string(), at_ms: now.unix_ms, payload: payload.to_buf() };
-    let (name, key) = (to.to_owned(), idempotency_key.clone());
+    let message =
+        (Envelope { from: caller.name.to_string(), at_ms: now.unix_ms }, Item::new(payload).to_message());
+    let (name, key, bytes) = (to.to_owned(), idempotency_key.clone(), payload.len());
     let transaction = engine.store.transact(move |sql| {
         lock_hub(sql)?;
         let Some(id) = inbox::open(sql, &fold(&name), serial)? else { return Ok(Err(deleted(&name))) };
@@ -54,7 +56,7 @@ pub(super) fn store(
         if key.as_deref().map(|key| queue::get(sql, id, key)).transpose()?.flatten().is_some() {
             return Ok(Ok(()));
         }
-        if !fits(inbox::usage(sql, id, sender.id)?, sender, message.payload.get().len(), capacity) {
+        if !fits(inbox::usage(sql, id, sender.id)?, sender, bytes, capacity) {
             return Ok(Err(over_quota(&name)));
         }
         inbox::push(sql, id, sender.id, key.as_deref(), &message).map(Ok)

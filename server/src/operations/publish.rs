@@ -1,6 +1,6 @@
 //! Publishing. The messages of every protocol come through here.
 
-use super::context::{ask, Asker, Caller, Outcome, Server};
+use super::context::{ask, payload, Asker, Caller, Outcome, Server};
 use super::durable::{Ack, Durable};
 use super::enqueue::Enqueue;
 use super::idempotency::scoped;
@@ -13,11 +13,9 @@ use hubbub_hub::once::{Keys, Part, Taken};
 use hubbub_hub::{Batch, Channel, CommitReceipt, Hub, Item, Now, Published, Publisher, Reach};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::{Command, Value};
-use hubbub_shared::encoding::scan::Scanner;
-use hubbub_shared::encoding::{json, Payload};
-use hubbub_shared::limits::MAX_HEADERS;
+use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{channel_str, ClientName};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{Done, PublishedReply, Reply};
 use hubbub_store::repository::queue::{self, Lease};
 use std::ops::Range;
@@ -378,19 +376,9 @@ pub fn publish_one(
     command: &Command<'_>,
     batch: &mut Batch,
 ) -> Result<Outcome, Refusal> {
-    let payload = match command.value("data") {
-        Some(Value::Text(text)) => Payload::Text(text),
-        Some(Value::Json(raw)) => Payload::Json(raw),
-        None => return Err(command.missing("data")),
-    };
-    let headers = match command.value("headers") {
-        None | Some(Value::Json("null")) => None,
-        Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?),
-    };
-    let reply = command.text("reply")?;
-    reply.as_deref().map(channel_str).transpose()?;
+    let message = message(command)?;
     let grant = server.authorize(caller, &command.required("channel")?, batch.now)?;
-    let items = [Item { payload, headers, reply }];
+    let items = [message.item()];
     let acks = || vec![Ack { n: 0, id: command.id.map(Box::from) }];
     let messages = Messages::new(&items);
     let published = match command.text("once")? {
@@ -409,22 +397,14 @@ pub fn publish_one(
     }))
 }
 
-/// Checks that headers are an object of strings.
-pub fn check_headers(raw: &str) -> Result<&str, Refusal> {
-    let wanted = || Refusal::bad_argument("headers must be an object of strings, such as {\"k\":\"v\"}");
-    let (mut strings, mut keys) = (true, Vec::new());
-    let object = Scanner::new(raw).object(|key, value| {
-        if keys.len() <= MAX_HEADERS {
-            strings &= json::string(value).is_some() && !keys.contains(&key);
-            keys.push(key);
-        }
-        Ok(())
-    });
-    if object.is_err() || !strings {
-        return Err(wanted());
-    }
-    if keys.len() > MAX_HEADERS {
-        return Err(Refusal::new(Code::TooMany, format!("a message may have at most {MAX_HEADERS} headers")));
-    }
-    Ok(raw)
+/// Validates the arguments `data`, `headers` and `reply` of a command.
+pub(super) fn message<'a>(command: &Command<'a>) -> Result<Message<'a>, Refusal> {
+    let payload = payload(command, "data").ok_or_else(|| command.missing("data"))?;
+    let headers = match command.value("headers") {
+        None | Some(Value::Json("null")) => Headers::default(),
+        Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw)?,
+    };
+    let reply = command.text("reply")?;
+    reply.as_deref().map(channel_str).transpose()?;
+    Ok(Message { payload: payload.into(), headers, reply })
 }

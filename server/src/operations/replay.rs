@@ -458,9 +458,8 @@ pub(super) fn deliver(
     hub: &Hub,
     batch: &mut Batch,
 ) {
-    let (headers, format) = (message.headers_json(), client.format());
-    let message =
-        MessageRef { id: message.id.filter(|_| format.has_ids), via, ..message.to_ref(headers.as_deref()) };
+    let format = client.format();
+    let message = MessageRef { id: message.id.filter(|_| format.has_ids), via, ..message.to_ref() };
     if batch.write(client, 1, |out| (format.message)(&message, number, out)) {
         hub.counters.messages_out.add(1);
     }

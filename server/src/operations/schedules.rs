@@ -1,8 +1,8 @@
 //! The commands that schedule, list and cancel messages, and the authorization of a schedule when it is due.
 //! [`crate::engine::schedules`] stores them.
 
-use super::context::{done, later, payload, Asker, Call, Caller, Outcome, Result, Server};
-use super::publish::{check_headers, Receipt};
+use super::context::{done, later, Asker, Call, Caller, Outcome, Result, Server};
+use super::publish::{message, Receipt};
 use crate::access::records::Token;
 use crate::access::{Access, View};
 use crate::engine::schedules::{scoped_key, Envelope, Schedule, Schedules, Sender};
@@ -10,8 +10,6 @@ use chrono::{DateTime, Local};
 use hubbub_hub::quota::{network, Tenant};
 use hubbub_hub::{check_size, Batch, Now, Principal, Stamp, UNNAMED};
 use hubbub_shared::access::{Kind, Right};
-use hubbub_shared::command::Value;
-use hubbub_shared::encoding::json;
 use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
@@ -19,7 +17,6 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
 use hubbub_shared::{clock, duration};
 use hubbub_store::repository::queue::Lease;
-use serde_json::value::RawValue;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,18 +48,12 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
     let key = command.text("key")?.map(|key| check_key(&key).map(str::to_owned)).transpose()?;
-    let payload = payload(command, "data").ok_or_else(|| command.missing("data"))?;
-    let mut headers = match command.value("headers") {
-        None | Some(Value::Json("null")) => None,
-        Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?.to_owned()),
-    };
+    let mut message = message(command)?;
+    message.reply = message.reply.map(|reply| reply.trim_start_matches('#').to_owned().into());
     if adds_sequence && key.is_none() {
-        let mut all: serde_json::Map<_, _> =
-            headers.and_then(|raw| serde_json::from_str(&raw).ok()).unwrap_or_default();
-        all.insert("sequence".to_owned(), id.to_string().into());
-        headers = Some(serde_json::Value::Object(all).to_string());
+        message.headers.set("sequence", &id.to_string());
     }
-    check_size(payload, headers.as_deref(), &server.hub.limits)?;
+    check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
     let sender = match caller.principal() {
         Principal::Anonymous => Sender::Address(client.ip()),
         principal => Sender::Principal(principal.clone()),
@@ -74,11 +65,8 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
         created_ms: now_ms,
         from: caller.name.to_string(),
         sender: sender.clone(),
-        kind: payload.kind(),
-        headers,
-        reply: command.text("reply")?.map(|reply| channel_str(&reply).map(str::to_owned)).transpose()?,
     };
-    let new = Schedule::new(&server.key_scope(caller), channel, envelope, payload.as_bytes().into());
+    let new = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
     let (schedules, access, tenant) = (server.schedules()?.clone(), server.access.clone(), client.tenant());
     let commit = async move {
@@ -176,8 +164,7 @@ async fn list(
         let (page, next) = schedules.page(after, filter.clone(), room.min(PAGE_BYTES), tenant).await?;
         cursor = next;
         for row in page.into_iter().filter_map(|schedule| row(schedule, &server)) {
-            let headers = row.headers.as_ref().map_or(0, |headers| headers.get().len());
-            let bytes = 300 + row.channel.len() + row.data.get().len() + headers;
+            let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.bytes();
             if bytes > room || list.schedules.len() == MAX_LIST_ROWS {
                 list.truncated = true;
                 break;
@@ -194,18 +181,16 @@ async fn list(
 }
 
 fn row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
-    let mut data = Vec::new();
-    json::push_payload(schedule.item().payload, &mut data);
-    let Envelope { id, key, at_ms, created_ms, from, headers, reply, .. } = schedule.value;
+    let Envelope { id, key, at_ms, created_ms, from, .. } = schedule.value;
     Some(ScheduleInfo {
         id,
         key,
         at: Stamp::of(at_ms).to_string(),
         channel: schedule.channel?,
         from,
-        data: String::from_utf8(data).ok().and_then(|data| RawValue::from_string(data).ok())?,
-        headers: headers.and_then(|headers| RawValue::from_string(headers).ok()),
-        reply,
+        data: schedule.message.payload.get().to_json()?,
+        headers: schedule.message.headers,
+        reply: schedule.message.reply.map(Into::into),
         created_at: Stamp::of(created_ms).to_string(),
         server: server.to_owned(),
     })
@@ -345,7 +330,7 @@ impl Server {
         let login = access.login(principal(sender, access));
         let caller = Caller::deferred(ClientName::parse(from)?, login.into(), access, batch.now.unix_ms)?;
         batch.ran_command();
-        self.publish_item(&caller, schedule.channel(), schedule.item(), Some(lease), batch)
+        self.publish_item(&caller, schedule.channel(), schedule.message.item(), Some(lease), batch)
     }
 
     /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with `storage`.

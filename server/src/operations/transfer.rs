@@ -13,10 +13,10 @@ use hubbub_hub::check_size;
 use hubbub_hub::{is_servers_own, Since, Stamp};
 use hubbub_shared::command::Value;
 use hubbub_shared::event::Message;
-use hubbub_shared::limits::MAX_HEADERS;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, client_str, quote, Pattern};
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{HistoryReply, ImportReply, Reply};
 use std::collections::BTreeSet;
 
@@ -79,8 +79,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     let latest = MessageId::place_at(server.hub.channels.history.clock_ms(batch.now.unix_ms) + 1);
     messages.iter().try_for_each(|message| check(message, latest))?;
     for message in &messages {
-        let headers = message.headers.as_ref().and_then(|headers| serde_json::to_string(headers).ok());
-        check_size(message.to_ref(None).payload, headers.as_deref(), &server.hub.limits)?;
+        check_size(message.to_ref().payload, message.headers.as_json(), &server.hub.limits)?;
     }
 
     // A channel that is not permanent could be evicted, together with its stored messages.
@@ -114,9 +113,7 @@ fn check(message: &Message, latest: u64) -> Result<()> {
     if origin.is_empty() || origin.len() > MAX_ORIGIN || !origin.bytes().all(|byte| byte.is_ascii_graphic()) {
         return wrong("the origin", origin);
     }
-    if message.headers.as_ref().is_some_and(|headers| headers.len() > MAX_HEADERS) {
-        return Err(Refusal::new(Code::TooMany, format!("a message may have at most {MAX_HEADERS} headers")));
-    }
+    message.headers.as_json().map(Headers::parse).transpose()?;
     match store::time_and_place(message) {
         None => wrong("the time", &message.at),
         // The ids of new messages would have to be later still.

@@ -5,8 +5,7 @@ mod once;
 
 use crate::net::connection::{Input, Protocol, LONG_UNIT};
 use crate::operations::{
-    self, check_headers, done, short_text, Ack, Asker, Call, Caller, Grant, Messages, Ongoing, Outcome,
-    Server,
+    self, done, short_text, Ack, Asker, Call, Caller, Grant, Messages, Ongoing, Outcome, Server,
 };
 use hubbub_hub::buffers::Received;
 use hubbub_hub::check_size;
@@ -15,6 +14,7 @@ use hubbub_hub::{format, Batch, Client, Farewell, Item, Now};
 use hubbub_shared::command::{Command, Value};
 use hubbub_shared::encoding::{Decoder, Head, Misread, Out, Payload, PublishedRef, Step};
 use hubbub_shared::limits::{MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_OPEN_QUESTIONS, MAX_WRONG_LOGINS};
+use hubbub_shared::message::Headers;
 use hubbub_shared::names::{channel_str, ClientName};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::{Done, Reply};
@@ -297,7 +297,7 @@ impl Session {
         };
         let headers = match command.values[HEADERS] {
             None | Some(Value::Json("null")) => None,
-            Some(Value::Text(raw) | Value::Json(raw)) => Some(check_headers(raw)?),
+            Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw).map(|_| Some(raw))?,
         };
         // Checked early, so that an oversized message does not fail the rest of its run.
         check_size(payload, headers, &server.hub.limits)?;

@@ -190,9 +190,7 @@ impl Page {
 
 /// The approximate size of a message in a reply.
 pub fn message_bytes(message: &Message) -> usize {
-    let headers: usize =
-        message.headers.iter().flatten().map(|(key, value)| 2 * (key.len() + value.len()) + 6).sum();
-    250 + message.channel.len() + message.data.get().len() + headers
+    250 + message.channel.len() + message.data.get().len() + message.headers.bytes()
 }
 
 /// This server's disk.

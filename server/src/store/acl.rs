@@ -128,11 +128,8 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
             account.name,
             names.join(" ")
         );
-        let message = inbox::Message {
-            from: "$hub".to_owned(),
-            at_ms: repository::now_ms(sql)?,
-            payload: Payload::Text(&text).to_buf(),
-        };
+        let envelope = inbox::Envelope { from: "$hub".to_owned(), at_ms: repository::now_ms(sql)? };
+        let message = (envelope, hubbub_hub::Item::new(Payload::Text(&text)).to_message());
         for admin in cache.accounts().filter(|other| other.role == Role::Admin) {
             let key = fold(&admin.name);
             if let Some(queue) = inbox::open(sql, &key, admin.serial)? {

@@ -72,7 +72,6 @@ pub fn import(
         if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
             continue;
         }
-        let headers = message.headers_json();
         let text = json::string(message.data.get());
         let record = Record {
             place,
@@ -82,7 +81,7 @@ pub fn import(
             at_ms,
             from: &message.from,
             payload: text.as_deref().map_or(Payload::Json(message.data.get()), Payload::Text),
-            headers: headers.as_deref(),
+            headers: message.headers.as_json(),
             reply: message.reply.as_deref(),
         };
         added += u64::from(history::import(transaction, &message.channel, record, limits(&message.channel))?);

@@ -123,6 +123,8 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
 pub struct Store {
     /// Whether the database is in memory, and ends with the process.
     pub is_in_memory: bool,
+    /// This server's number in the ids of stored messages.
+    pub server: u16,
     shared: Arc<Shared>,
     hub: Arc<Hub>,
     /// One item for each of [`Shared::reads`].
@@ -167,7 +169,7 @@ impl Store {
         let (shared, is_in_memory) = (Arc::new(Shared::default()), marker.is_none());
         let (results, received) = async_channel::unbounded();
         let (reads, to_read) = async_channel::unbounded();
-        let mut reader = database.reader()?;
+        let (mut reader, server) = (database.reader()?, database.server());
         let wake = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
             wake.queue.lock().has_changes = true;
@@ -197,6 +199,7 @@ impl Store {
         let threads = vec![thread("store", Box::new(|| writer.run())), thread("read", Box::new(read))];
         Ok(Store {
             is_in_memory,
+            server,
             shared,
             hub: hub.clone(),
             reads,

@@ -222,7 +222,7 @@ mod tests {
             given.iter().for_each(|(name, value)| headers.add(name, value).expect("they are few"));
             let (draft, mut found) = (Draft::new(&payload, headers, None), Vec::new());
             let item = draft.item();
-            prop_assert!(item.headers.is_some_and(|json| crate::operations::check_headers(json).is_ok()));
+            prop_assert!(item.headers.is_some_and(|json| hubbub_shared::message::Headers::parse(json).is_ok()));
             let bytes = unpack(item.payload, item.headers, |name, value| {
                 found.extend(publishers_name(name).map(|name| (name.to_owned(), value.to_owned())));
             });

@@ -7,7 +7,8 @@ use crate::access::records::{Account, Ban, Changes, Token, EVERYONE};
 use crate::access::AclCache;
 use crate::store::acl;
 use hubbub_shared::access::{Access, Subject};
-use hubbub_shared::encoding::PayloadBuf;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::{Item, Message};
 use hubbub_shared::names::fold;
 use hubbub_store::repository::{inbox, queue};
 use hubbub_store::{Error, Row, Sql, Transaction};
@@ -49,7 +50,7 @@ enum Record {
     Used(String),
     Rule(String, Subject, Option<Access>),
     Ban(String, Option<Ban>),
-    Message { account: String, id: String, message: Option<(u64, inbox::Message)> },
+    Message { account: String, id: String, message: Option<(u64, (inbox::Envelope, Message<'static>))> },
     Ignored,
 }
 
@@ -127,18 +128,11 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
             ("rule", None, Some((who, subject))) => Record::Rule(who, subject, None),
             ("ban", Some(Entry::Ban(ban)), _) => Record::Ban(name, Some(ban)),
             ("ban", None, _) => Record::Ban(name, None),
-            ("inbox", Some(Entry::Message { from, sender, payload, is_json }), _) => message(Some((
-                sender.parse().unwrap_or(0),
-                inbox::Message {
-                    from,
-                    at_ms,
-                    payload: if is_json {
-                        PayloadBuf::Json(payload.into())
-                    } else {
-                        PayloadBuf::Text(payload.into())
-                    },
-                },
-            )))?,
+            ("inbox", Some(Entry::Message { from, sender, payload, is_json }), _) => {
+                let item = Item::new(if is_json { Payload::Json(&payload) } else { Payload::Text(&payload) });
+                let stored = (inbox::Envelope { from, at_ms }, item.to_message());
+                message(Some((sender.parse().unwrap_or(0), stored)))?
+            }
             ("inbox", None, _) => message(None)?,
             (_, None, _) => Record::Ignored,
             _ => return None,

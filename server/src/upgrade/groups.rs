@@ -1,13 +1,13 @@
 //! Imports consumer groups, of which each server had its own queue.
 
-use crate::engine::GroupJob;
-use hubbub_hub::{Now, Principal};
+use crate::engine::{Envelope, GroupJob};
+use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::QueueId;
-use hubbub_store::{Error, Record, Sql, Transaction};
+use hubbub_store::{Error, Sql, Transaction};
 use std::collections::HashMap;
 
 /// Jobs that are converted at a time. Each may have a megabyte.
@@ -55,21 +55,14 @@ fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result
 
 fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
     let message: Message = serde_json::from_str(message).ok()?;
-    let (id, headers) = (message.id?, message.headers_json());
-    let record = Record {
-        place: id.place,
-        seq: message.seq,
-        origin: &message.origin,
-        server: Some(id.server),
-        at_ms: chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis(),
-        from: &message.from,
-        payload: Payload::Json(message.data.get()),
-        headers: headers.as_deref(),
-        reply: message.reply.as_deref(),
-    };
+    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
+    let Message { id, origin, seq, from, data, headers, reply, .. } = message;
+    let item =
+        Item { payload: Payload::Json(data.get()), headers: headers.as_json(), reply: reply.map(Into::into) };
 
-    let mut job = GroupJob::new(&message.channel, &record, id.server);
-    (job.due_ms, job.attempts) = (Some(record.at_ms.min(Now::read().unix_ms)), attempts);
+    let envelope = Envelope { id: id?, origin, seq, at_ms, from, failure: None };
+    let mut job = GroupJob::encode(&message.channel, &envelope, item);
+    (job.due_ms, job.attempts) = (Some(at_ms.min(Now::read().unix_ms)), attempts);
     Some(job)
 }
 

@@ -1,8 +1,8 @@
 //! Converts the rows of `legacy_schedule` to durable timers.
 
 use crate::engine::schedules::{Envelope, Schedule, Sender};
-use hubbub_hub::Principal;
-use hubbub_shared::encoding::PayloadKind;
+use hubbub_hub::{Item, Principal};
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
@@ -39,9 +39,8 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
         created_ms: row.get(3)?,
         sender: principal.map_or_else(|| Sender::Name(from.clone()), Sender::Principal),
         from,
-        kind: if row.get(7)? { PayloadKind::Json } else { PayloadKind::Text },
-        headers: row.get(9)?,
-        reply: row.get(10)?,
     };
-    Ok(Schedule::new(&scope, row.get(4)?, envelope, row.get::<String>(8)?.into_bytes()))
+    let payload = if row.get(7)? { Payload::Json(row.get(8)?) } else { Payload::Text(row.get(8)?) };
+    let item = Item { payload, headers: row.get(9)?, reply: row.get::<Option<&str>>(10)?.map(Into::into) };
+    Ok(Schedule::new(&scope, row.get(4)?, envelope, item.to_message()))
 }

@@ -47,6 +47,8 @@ pub use sql::{Param, Row, Sql, ToParam, Value};
 pub use sqlite::{check, Report, Sqlite, SqliteReader};
 pub use traits::{Adds, Database, Durability, Promise, Range, Reader, Transaction, Watch};
 
+use hubbub_shared::message::Item;
+
 /// A message.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Record<'a> {
@@ -78,7 +80,12 @@ impl Default for Record<'_> {
     }
 }
 
-impl Record<'_> {
+impl<'a> Record<'a> {
+    /// Returns what its publisher has sent.
+    pub fn item(&self) -> Item<'a> {
+        Item { payload: self.payload, headers: self.headers, reply: self.reply.map(Into::into) }
+    }
+
     /// What the message counts towards a limit in bytes: its payload, headers, publisher and reply channel.
     pub fn bytes(&self) -> u64 {
         let others = [Some(self.from), self.headers, self.reply];

@@ -3,6 +3,7 @@
 use super::json;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use std::borrow::Cow;
 
 /// A borrowed payload, as it was published.
@@ -100,6 +101,13 @@ impl<'a> Payload<'a> {
             Payload::Json(raw) => json::string(raw).unwrap_or(raw.into()),
             _ => self.to_str(),
         }
+    }
+
+    /// Returns it as a JSON value on one line, or `None` if it is invalid JSON.
+    pub fn to_json(self) -> Option<Box<RawValue>> {
+        let mut json = Vec::new();
+        json::push_payload(self, &mut json);
+        RawValue::from_string(String::from_utf8(json).ok()?).ok()
     }
 
     /// Copies it.

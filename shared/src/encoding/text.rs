@@ -5,11 +5,11 @@
 use super::escape::{is_plain, push_shown};
 use super::{json, Direct, MessageRef, Payload};
 use crate::command::{Command, Kind, Op, Spoken, Value, Verb, MAX_ARGS};
+use crate::message::headers::Headers;
 use crate::names::quote;
 use crate::notification::Notification;
 use crate::refusal::{Code, Refusal};
 use crate::reply::{AccessReply, ClientInfo, GroupInfo, HelpRow, Reply};
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
@@ -199,7 +199,8 @@ pub fn push_title(headers: Option<&str>, out: &mut Vec<u8>) {
 
 #[cold] // most messages have no headers
 fn push_from_headers(headers: &str, out: &mut Vec<u8>) {
-    let shown = Notification::read(Some(headers));
+    let headers = Headers::trusted(Some(headers));
+    let shown = Notification::read(&headers);
     if let Some(title) = shown.title {
         push_shown(&title, out);
         out.extend_from_slice(b": ");
@@ -340,7 +341,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::History(h) => {
             for m in &h.messages {
                 let mut line = Vec::new();
-                push_title(m.headers_json().as_deref(), &mut line);
+                push_title(m.headers.as_json(), &mut line);
                 push_payload(Payload::Json(m.data.get()), &mut line);
                 let shown = String::from_utf8_lossy(&line);
                 rows.row(&format!("{} [{}] {}: {shown}", m.at, m.channel, m.from));
@@ -355,7 +356,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Schedules(list) => {
             for s in &list.schedules {
                 let mut line = Vec::new();
-                push_title(s.headers.as_deref().map(RawValue::get), &mut line);
+                push_title(s.headers.as_json(), &mut line);
                 push_payload(Payload::Json(s.data.get()), &mut line);
                 let shown = String::from_utf8_lossy(&line);
                 rows.row(&format!("{} {} [{}] {}: {shown}", s.id, s.at, s.channel, s.from));

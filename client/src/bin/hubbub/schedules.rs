@@ -13,7 +13,6 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::shown;
 use hubbub_shared::encoding::text::push_title;
 use serde::Serialize;
-use serde_json::value::RawValue;
 use serde_json::{json, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -141,7 +140,7 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
             ]);
             for one in &list.schedules {
                 let mut message = Vec::new();
-                push_title(one.headers.as_deref().map(RawValue::get), &mut message);
+                push_title(one.headers.as_json(), &mut message);
                 push_payload(&one.data, Form::Raw, &mut message);
                 table.row([
                     one.id.to_string(),

@@ -25,9 +25,8 @@ pub fn push_message(message: &Message, form: Form, style: Style, out: &mut Vec<u
     match form {
         Form::Raw => push_payload(&message.data, form, out),
         Form::Json => {
-            let headers = message.headers_json();
             let mut object = Vec::new();
-            json::push_message(&message.to_ref(headers.as_deref()), &mut object);
+            json::push_message(&message.to_ref(), &mut object);
             push_json(&String::from_utf8_lossy(&object), out);
         }
         Form::People => {

@@ -437,7 +437,7 @@ async fn run_command(command: &str, message: Message, form: Form, what: &str) ->
         ("HUBBUB_CLICK", shown.click.map(String::from)),
         ("HUBBUB_ICON", shown.icon.map(String::from)),
         ("HUBBUB_ATTACHMENT", shown.attachment.map(|file| file.url)),
-        ("HUBBUB_HEADERS", message.headers_json()),
+        ("HUBBUB_HEADERS", message.headers.as_json().map(str::to_owned)),
         ("HUBBUB_REPLY", message.reply),
         ("HUBBUB_VIA", message.via),
         ("HUBBUB_ATTEMPT", (message.attempt > 0).then(|| message.attempt.to_string())),

@@ -18,6 +18,7 @@ use hubbub_hub::Batch;
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Headers;
 use hubbub_shared::names::{channel_str, is_hubs_own};
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::refusal::Refusal;
@@ -206,7 +207,7 @@ impl Http {
             ("PUT" | "POST", [topic, sequence]) => {
                 let mut publication = publication::read(Cow::Owned((*topic).to_owned()), request, body)?;
                 let sequence = publication::check_sequence(sequence)?;
-                publication.headers.insert("sequence".to_owned(), sequence.into());
+                publication.headers.set("sequence", sequence);
                 self.publish(publication, request, batch)
             }
             ("DELETE", [topic, sequence]) => self.delete(topic, sequence, batch),
@@ -238,22 +239,21 @@ impl Http {
         if let Some((name, bytes)) = file {
             let channel = server.authorize(&self.caller, &channel, batch.now)?.name().to_owned();
             self.authorize_file(Kind::Channel, &channel)?;
-            let message_bytes = text.len() + json!(headers).to_string().len();
+            let message_bytes = text.len() + headers.bytes();
             let Some(kept) = self.store_file(&name, Some(channel), &bytes, message_bytes, request, batch)?
             else {
                 return Ok(());
             };
-            headers.insert("attachment".to_owned(), serde_json::to_string(&kept).unwrap_or_default().into());
+            headers.set("attachment", &serde_json::to_string(&kept).unwrap_or_default());
         }
-        let key = headers.get("sequence").and_then(|sequence| sequence.as_str());
-        let headers = (!headers.is_empty()).then(|| serde_json::to_string(&headers).unwrap_or_default());
-        let about = reply.map_or_else(|| describe(&channel, headers.as_deref(), &text), str::to_owned);
+        let key = headers.get("sequence");
+        let about = reply.map_or_else(|| describe(&channel, &headers, &text), str::to_owned);
         let arguments = [
             ("channel", Some(Value::Text(&channel))),
-            ("key", key.map(Value::Text)),
+            ("key", key.as_deref().map(Value::Text)),
             ("at", at.as_deref().map(Value::Text)),
             ("data", Some(Value::Text(&text))),
-            ("headers", headers.as_deref().map(Value::Json)),
+            ("headers", headers.as_json().map(Value::Json)),
         ];
         let command = ntfy_command(if at.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
         // A message with a file was charged before the file was written.
@@ -276,8 +276,7 @@ impl Http {
         let server = self.site.server.clone();
         let Publication { channel, text, headers, .. } =
             publication::about(topic, "message_delete", sequence)?;
-        let headers = serde_json::to_string(&headers).unwrap_or_default();
-        let about = describe(&channel, Some(&headers), &text);
+        let about = describe(&channel, &headers, &text);
 
         let asker = Asker { server: &server, caller: &self.caller, id: Some(&about), batch };
         let outcome =
@@ -288,7 +287,7 @@ impl Http {
                 let arguments = [
                     ("channel", Some(Value::Text(&channel))),
                     ("data", Some(Value::Text(&text))),
-                    ("headers", Some(Value::Json(&headers))),
+                    ("headers", headers.as_json().map(Value::Json)),
                 ];
                 let command = ntfy_command(Op::Publish, asker.id.unwrap_or_default(), &arguments);
                 operations::publish_one(asker.server, asker.caller, &command, asker.batch)
@@ -392,7 +391,7 @@ fn ntfy_command<'a>(op: Op, about: &'a str, arguments: &[(&str, Option<Value<'a>
 }
 
 /// Returns the fields of ntfy's response that follow the id and the time.
-fn describe(channel: &str, headers: Option<&str>, text: &str) -> String {
+fn describe(channel: &str, headers: &Headers<'_>, text: &str) -> String {
     let mut about = Vec::new();
     message::push_about(channel, headers, Payload::Text(text), &mut about);
     String::from_utf8(about).unwrap_or_default()

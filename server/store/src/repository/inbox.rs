@@ -2,36 +2,19 @@
 //!
 //! Accounts are identified by their case-folded names.
 
+use super::envelope;
 use super::queue::{self, NewJob, QueueId};
-use crate::{Error, Kind, Sql};
-use hubbub_shared::encoding::{Payload, PayloadBuf};
-use serde_json::{json, Value};
+use crate::{Error, Sql};
+use hubbub_shared::message::Message;
+use serde::{Deserialize, Serialize};
 
-/// A direct message that waits for its recipient.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
+/// The [`envelope`] of a direct message that waits for its recipient.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Envelope {
     /// The sender's display name.
     pub from: String,
     /// When it was sent, in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// The payload.
-    pub payload: PayloadBuf<'static>,
-}
-
-impl Message {
-    /// Decodes a job of an inbox. Fails with [`Kind::Damaged`] if it is not a message.
-    pub fn decode(job: &queue::Job) -> Result<Message, Error> {
-        let decode = || {
-            let metadata: Value = serde_json::from_str(&job.metadata).ok()?;
-            Some(Message {
-                from: metadata["from"].as_str()?.to_owned(),
-                at_ms: metadata["at_ms"].as_i64()?,
-                payload: Payload::new(serde_json::from_value(metadata["kind"].clone()).ok()?, &job.payload)?
-                    .to_buf(),
-            })
-        };
-        decode().ok_or_else(|| Error::new(Kind::Damaged, format!("job {} is not a message", job.lease.job)))
-    }
 }
 
 /// The stored messages, in total and for one sender and one recipient.
@@ -79,12 +62,11 @@ pub fn push(
     inbox: QueueId,
     sender: u64,
     key: Option<&str>,
-    Message { from, at_ms, payload }: &Message,
+    (envelope, message): &(Envelope, Message<'_>),
 ) -> Result<(), Error> {
-    let metadata = &json!({"from": from, "at_ms": at_ms, "kind": payload.get().kind()}).to_string();
-    let owner = owner(sender);
-    let job =
-        NewJob { key, owner: Some(&owner), metadata, payload: payload.get().as_bytes(), ..NewJob::default() };
+    let (owner, metadata) = (owner(sender), &envelope::encode(envelope, message.item()));
+    let payload = message.payload.get().as_bytes();
+    let job = NewJob { key, owner: Some(&owner), metadata, payload, ..NewJob::default() };
     queue::enqueue(sql, inbox, &[job])
 }
 

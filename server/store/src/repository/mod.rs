@@ -2,6 +2,7 @@
 
 pub mod attachment;
 pub mod channels;
+pub mod envelope;
 mod feed;
 pub mod groups;
 pub mod history;

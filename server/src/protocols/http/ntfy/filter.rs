@@ -8,6 +8,7 @@ use hubbub_hub::quota::{Lease, Resource};
 use hubbub_hub::Client;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::limits::MAX_STREAM_FILTERS;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::{self, Notification, DEFAULT_PRIORITY};
 use parking_lot::RwLock;
@@ -148,7 +149,8 @@ impl Fields {
         thread_local!(static CACHE: RefCell<FieldCache> = RefCell::default());
 
         let parse = || {
-            let Notification { title, priority, tags, .. } = Notification::read(message.headers);
+            let headers = Headers::trusted(message.headers);
+            let Notification { title, priority, tags, .. } = Notification::read(&headers);
             Rc::new(Fields {
                 title: title.map(Cow::into_owned),
                 priority: priority.unwrap_or(DEFAULT_PRIORITY),

@@ -1,35 +1,21 @@
 //! How a message looks to clients of ntfy: one JSON object.
 
 use hubbub_shared::encoding::escape::push_json_string;
-use hubbub_shared::encoding::json::string;
-use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{MessageRef, Payload};
+use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::Notification;
-use std::borrow::Cow;
 
 /// The header of a message that says something about an earlier one: it was deleted, or was read.
 pub const EVENT: &str = "event";
 /// The header of a payload that is not text.
 pub const ENCODING: &str = "encoding";
 
-/// One header.
-pub fn header<'a>(headers: Option<&'a str>, name: &str) -> Option<Cow<'a, str>> {
-    let mut found = None;
-    let _ = Scanner::new(headers?).object(|key, value| {
-        if key == name {
-            found = string(value);
-        }
-        Ok(())
-    });
-    found
-}
-
 /// Appends a message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
     push_id(message.id.unwrap_or_default(), at.timestamp_millis(), out);
-    push_about(message.channel, message.headers, message.payload, out);
+    push_about(message.channel, &Headers::trusted(message.headers), message.payload, out);
 }
 
 /// Returns the time of an id, in milliseconds since the Unix epoch. The id clock may be ahead of the wall clock.
@@ -60,8 +46,8 @@ fn push_topic(event: &str, topic: &str, out: &mut Vec<u8>) {
 }
 
 /// Appends all that follows the time. Fields that a message does not have are left out.
-pub fn push_about(topic: &str, headers: Option<&str>, payload: Payload<'_>, out: &mut Vec<u8>) {
-    let event = header(headers, EVENT);
+pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
+    let event = headers.get(EVENT);
     push_topic(event.as_deref().unwrap_or("message"), topic, out);
     let mut field = |name: &str, value: &str| {
         [",\"", name, "\":"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
@@ -86,7 +72,7 @@ pub fn push_about(topic: &str, headers: Option<&str>, payload: Payload<'_>, out:
         field(name, value);
     }
     field("message", &payload.to_text());
-    if let Some(encoding) = header(headers, ENCODING) {
+    if let Some(encoding) = headers.get(ENCODING) {
         field("encoding", &encoding);
     }
     if about.is_markdown {

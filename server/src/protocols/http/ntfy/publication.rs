@@ -6,6 +6,7 @@ use super::super::request::{check_json_size, is_yes, Request};
 use super::{actions, message, template};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_shared::encoding::lossy;
+use hubbub_shared::message::Headers;
 use hubbub_shared::notification::{self, Attachment};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
@@ -26,7 +27,7 @@ pub struct Publication<'a> {
     /// Its text.
     pub text: Cow<'a, str>,
     /// Its headers.
-    pub headers: Map<String, Value>,
+    pub headers: Headers<'static>,
     /// When to publish it, if not now.
     pub at: Option<String>,
     /// What the response says instead of repeating the message, if its sender speaks another protocol.
@@ -152,23 +153,23 @@ fn build<'a>(
         }
     }
     let mut publication = Publication { channel, ..Publication::default() };
-    let mut set = |name: &str, value: String| drop(publication.headers.insert(name.to_owned(), value.into()));
+    let mut set = |name: &str, value: &str| publication.headers.set(name, value);
     for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS, 40058)] {
         if let Some(value) = get(name) {
             if value.len() > max {
                 return Err(Problem::new(code, format!("{name} may have at most {max} bytes")));
             }
-            set(name, value.into_owned());
+            set(name, &value);
         }
     }
     if let Some(text) = get("priority") {
         let priority = notification::priority(&text);
         let priority =
             priority.ok_or_else(|| Problem::new(40007, "priority must be 1 to 5, or min to max"))?;
-        set("priority", priority.to_string());
+        set("priority", &priority.to_string());
     }
     if let Some(url) = get("click") {
-        set("click", url.into_owned());
+        set("click", &url);
     }
     for (name, code) in [("icon", 40021), ("attach", 40013)] {
         let Some(url) = get(name) else { continue };
@@ -179,26 +180,26 @@ fn build<'a>(
             ));
         }
         if name == "icon" {
-            set(name, url.into_owned());
+            set(name, &url);
             continue;
         }
         let last = url.split(['?', '#']).next().and_then(|path| path.rsplit('/').next());
         let last = last.filter(|name| !name.is_empty()).unwrap_or("attachment");
         let name = get("filename").map_or_else(|| last.to_owned(), Cow::into_owned);
         let file = Attachment { name, url: url.into_owned(), media_type: None, size: None, expires: None };
-        set("attachment", serde_json::to_string(&file).unwrap_or_default());
+        set("attachment", &serde_json::to_string(&file).unwrap_or_default());
     }
     if let Some(text) = get("actions") {
         let actions = actions::read(&text).map_err(|why| Problem::new(40018, why))?;
-        set("actions", serde_json::to_string(&actions).unwrap_or_default());
+        set("actions", &serde_json::to_string(&actions).unwrap_or_default());
     }
     if get("markdown").is_some_and(|text| is_yes(&text))
         || fields.request.header("content-type").is_some_and(|kind| kind.starts_with("text/markdown"))
     {
-        set("content-type", "text/markdown".to_owned());
+        set("content-type", "text/markdown");
     }
     if let Some(sequence) = get("sequence_id") {
-        set("sequence", check_sequence(&sequence)?.to_owned());
+        set("sequence", check_sequence(&sequence)?);
     }
     publication.at = get("delay").map(Cow::into_owned);
 
@@ -207,7 +208,7 @@ fn build<'a>(
         publication.text = match into_text(body) {
             Ok(text) => text,
             Err(bytes) => {
-                publication.headers.insert(message::ENCODING.to_owned(), "base64".into());
+                set(message::ENCODING, "base64");
                 BASE64_STANDARD.encode(bytes).into()
             }
         };
@@ -217,14 +218,14 @@ fn build<'a>(
         let title = get("title");
         let filled = template::fill(&name, title.as_deref(), message.as_deref(), &body)?;
         for (name, value) in [("title", filled.title), ("click", filled.click)] {
-            value
-                .into_iter()
-                .for_each(|value| drop(publication.headers.insert(name.to_owned(), value.into())));
+            if let Some(value) = value {
+                set(name, &value);
+            }
         }
         publication.text = filled.text.into();
         return Ok(publication);
     }
-    let filename = get("filename").filter(|_| !publication.headers.contains_key("attachment"));
+    let filename = get("filename").filter(|_| publication.headers.get("attachment").is_none());
     let body = match (filename, body.len() > MAX_TEXT) {
         (None, false) => into_text(body).or_else(|bytes| {
             if lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none() {
@@ -282,8 +283,9 @@ pub fn from_matrix<'a>(body: &'a [u8], hub: &str) -> Result<Result<Publication<'
 /// A message that says something about an earlier one.
 pub fn about(topic: &str, event: &str, sequence: &str) -> Result<Publication<'static>, Problem> {
     let sequence = check_sequence(sequence)?;
-    let headers = [(message::EVENT, event), ("sequence", sequence)];
-    let headers = headers.map(|(name, value)| (name.to_owned(), value.into())).into_iter().collect();
+    let mut headers = Headers::default();
+    headers.set(message::EVENT, event);
+    headers.set("sequence", sequence);
     let text = if event == "message_delete" { "deleted " } else { "read " }.to_owned() + sequence;
     Ok(Publication { channel: topic.to_owned().into(), text: text.into(), headers, ..Publication::default() })
 }

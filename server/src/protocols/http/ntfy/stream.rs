@@ -12,6 +12,7 @@ use crate::operations::{follow_latest, Asker, Caller, Ongoing, Server, Start};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out};
+use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::{MessageId, LENGTH};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::reply::Reply;
@@ -111,7 +112,7 @@ fn sse_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
 }
 
 fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    if super::message::header(message.headers, EVENT).is_none() {
+    if Headers::trusted(message.headers).get(EVENT).is_none() {
         let text = message.payload.to_text();
         out.extend(text.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
     }

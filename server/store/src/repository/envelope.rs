@@ -1,0 +1,43 @@
+//! The stored form of a message in the durable queue: the payload is the job's, and the rest is JSON in its metadata. An
+//! *envelope* adds the fields that one kind of queue needs, such as the sender.
+
+use super::queue::Job;
+use crate::{Error, Kind};
+use hubbub_shared::encoding::{Payload, PayloadKind};
+use hubbub_shared::message::{Headers, Item, Message};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+#[derive(Serialize, Deserialize)]
+struct Metadata<'a, T> {
+    #[serde(flatten)]
+    envelope: T,
+    #[serde(default)]
+    kind: PayloadKind,
+    /// Stands for `kind` in rows from before migration 013.
+    #[serde(default, skip_serializing)]
+    is_json: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reply: Option<Cow<'a, str>>,
+}
+
+/// Returns the metadata of a message's job. `envelope` must serialize to a JSON object.
+pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
+    let (kind, headers) = (item.payload.kind(), item.headers.map(Into::into));
+    let metadata = Metadata { envelope, kind, is_json: false, headers, reply: item.reply };
+    serde_json::to_string(&metadata).expect("an envelope serializes to a JSON object")
+}
+
+/// Returns the envelope and the message of a job. Fails with [`Kind::Damaged`] if it holds anything else.
+pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error> {
+    let damaged =
+        |why: String| Error::new(Kind::Damaged, format!("job {} is unreadable: {why}", job.lease.job));
+    let Metadata { envelope, kind, is_json, headers, reply } =
+        serde_json::from_str(&job.metadata).map_err(|error| damaged(error.to_string()))?;
+    let payload = Payload::new(if is_json { PayloadKind::Json } else { kind }, &job.payload)
+        .ok_or_else(|| damaged("its text is not UTF-8".into()))?;
+    Ok((envelope, Message { payload: payload.into(), headers: Headers::trusted(headers), reply }))
+}

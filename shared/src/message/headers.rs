@@ -1,0 +1,166 @@
+//! The headers of a message. All code that validates, reads or changes them is here.
+
+use crate::encoding::scan::{string, Scanner};
+use crate::limits::MAX_HEADERS;
+use crate::refusal::{Code, Refusal};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+
+/// Names and their values, in the order in which they were published.
+///
+/// They are held as a JSON object of strings, so that encoders copy them without parsing. A lookup is linear in their size.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Headers<'a>(Option<Cow<'a, str>>);
+
+impl<'a> Headers<'a> {
+    /// Validates a JSON object.
+    ///
+    /// # Errors
+    /// `bad-argument` if a value is not a string or a name is repeated, and `too-many` above [`MAX_HEADERS`].
+    pub fn parse(json: &'a str) -> Result<Headers<'a>, Refusal> {
+        let (mut is_valid, mut names) = (true, Vec::new());
+        let object = Scanner::new(json).object(|name, value| {
+            if names.len() <= MAX_HEADERS {
+                is_valid &= value.starts_with('"') && !names.contains(&name);
+                names.push(name);
+            }
+            Ok(())
+        });
+        if object.is_err() || !is_valid {
+            return Err(Refusal::bad_argument("headers must be an object of strings, such as {\"k\":\"v\"}"));
+        }
+        if names.len() > MAX_HEADERS {
+            return Err(Refusal::new(
+                Code::TooMany,
+                format!("a message may have at most {MAX_HEADERS} headers"),
+            ));
+        }
+        Ok(Headers(Some(json.into())))
+    }
+
+    /// Wraps the [`Headers::as_json`] of a message that the hub has accepted, without validating it again.
+    #[inline]
+    pub fn trusted(json: Option<impl Into<Cow<'a, str>>>) -> Headers<'a> {
+        Headers(json.map(Into::into))
+    }
+
+    /// Returns the JSON object, or `None` for a message without one.
+    #[inline]
+    pub fn as_json(&self) -> Option<&str> {
+        self.0.as_deref()
+    }
+
+    /// Returns whether there is no JSON object, not even an empty one.
+    pub fn is_none(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns the length of the JSON object.
+    pub fn bytes(&self) -> usize {
+        self.as_json().map_or(0, str::len)
+    }
+
+    /// Returns the value of a header.
+    pub fn get(&self, name: &str) -> Option<Cow<'_, str>> {
+        let mut found = None;
+        self.scan(|key, value| found = found.or((key == name).then_some(value)));
+        string(found?)
+    }
+
+    /// Calls `each` with the name and the value of every header.
+    pub fn for_each<'s>(&'s self, mut each: impl FnMut(&str, Cow<'s, str>)) {
+        self.scan(|name, value| each(name, string(value).unwrap_or_default()));
+    }
+
+    /// Sets a header, and replaces its earlier value. Does not check [`MAX_HEADERS`], which limits only publishers.
+    pub fn set(&mut self, name: &str, value: &str) {
+        self.remove(name);
+        self.append(name, value);
+    }
+
+    /// Like [`Headers::set`] without a lookup, for a name that is known to be new.
+    pub fn append(&mut self, name: &str, value: &str) {
+        let json = self.0.get_or_insert(Cow::Borrowed("{}")).to_mut();
+        json.truncate(json.rfind(['"', '{']).map_or(0, |last| last + 1));
+        if json.ends_with('"') {
+            json.push(',');
+        }
+        for (text, end) in [(name, ":"), (value, "}")] {
+            if text.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+                json.extend([&serde_json::Value::from(text).to_string(), end]);
+            } else {
+                json.extend(["\"", text, "\"", end]);
+            }
+        }
+    }
+
+    /// Removes a header, and returns its value.
+    pub fn remove(&mut self, name: &str) -> Option<String> {
+        let (removed, mut rest) = (self.get(name)?.into_owned(), Headers::default());
+        self.for_each(|key, value| {
+            if key != name {
+                rest.append(key, &value);
+            }
+        });
+        *self = rest;
+        Some(removed)
+    }
+
+    /// Copies them, unless they are owned.
+    pub fn into_owned(self) -> Headers<'static> {
+        Headers::trusted(self.0.map(Cow::into_owned))
+    }
+
+    /// Calls `each` with every name, and its value as JSON. Stops at a syntax error.
+    #[inline]
+    fn scan<'s>(&'s self, mut each: impl FnMut(&str, &'s str)) {
+        let Some(json) = self.as_json() else { return };
+        let _ = Scanner::new(json).object(|name, value| {
+            let quoted = name.contains('\\').then(|| format!("\"{name}\""));
+            each(quoted.as_deref().and_then(string).as_deref().unwrap_or(name), value);
+            Ok(())
+        });
+    }
+}
+
+impl Serialize for Headers<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Not the JSON as it is: it may contain line breaks.
+        let mut entries = Vec::new();
+        self.for_each(|name, value| entries.push((name.to_owned(), value)));
+        serializer.collect_map(entries)
+    }
+}
+
+impl<'de> Deserialize<'de> for Headers<'_> {
+    /// Accepts more than [`MAX_HEADERS`], because the hub adds some to dead letters.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let json = Option::<Box<RawValue>>::deserialize(deserializer)?;
+        match json.as_deref().map(|json| Headers::parse(json.get())) {
+            Some(Err(refusal)) if refusal.code != Code::TooMany => Err(D::Error::custom(refusal.message)),
+            _ => Ok(Headers::trusted(json.map(|json| Box::<str>::from(json).into_string()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_keep_the_order_and_the_json_valid() {
+        let mut headers = Headers::parse("{ \"z\": \"{\",\n \"\\u0061\": \"1\" } ").expect("they are valid");
+        headers.set("b\"", "\n\\");
+        headers.set("a", "2");
+        assert_eq!(headers.as_json(), Some(r#"{"z":"{","b\"":"\n\\","a":"2"}"#));
+        assert_eq!(serde_json::to_string(&headers).ok().as_deref(), headers.as_json());
+        assert_eq!(["z", "b\"", "a"].map(|name| headers.remove(name).expect(name)), ["{", "\n\\", "2"]);
+        assert!(headers.is_none() && serde_json::from_str::<Headers<'_>>(r#"{"a":1}"#).is_err());
+
+        let mut headers = Headers::parse("{ }").expect("they are valid");
+        headers.set("a", "");
+        assert_eq!(headers.as_json(), Some(r#"{"a":""}"#));
+    }
+}
