@@ -5,6 +5,8 @@
 //! receive `msg NUMBER CHANNEL TEXT`, with the number of their subscription, and `no CODE`.
 
 // In this test binary, because each one takes seconds to link.
+#[path = "engine/stored_formats.rs"]
+mod stored_formats;
 #[path = "engine/toy_consumer.rs"]
 mod toy_consumer;
 

@@ -13,6 +13,7 @@ use std::process::Command;
 
 /// A fixture, and a temporary directory for its servers.
 struct Fixture {
+    version: &'static str,
     source: PathBuf,
     manifest: Value,
     root: tempfile::TempDir,
@@ -20,7 +21,11 @@ struct Fixture {
 
 impl Fixture {
     fn open(name: &str) -> Fixture {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/upgrade/0.2.0").join(name);
+        Fixture::of_version("0.2.0", name)
+    }
+
+    fn of_version(version: &'static str, name: &str) -> Fixture {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/upgrade").join(version).join(name);
         let manifest: Value =
             serde_json::from_slice(&fs::read(source.join("manifest.json")).unwrap()).unwrap();
         let root = tempfile::tempdir().unwrap();
@@ -29,7 +34,7 @@ impl Fixture {
         for (name, content) in manifest["files"].as_object().unwrap() {
             fs::write(attachments.join(name), content.as_str().unwrap()).unwrap();
         }
-        Fixture { source, manifest, root }
+        Fixture { version, source, manifest, root }
     }
 
     fn load_sqlite(&self, server: &str) {
@@ -108,22 +113,28 @@ impl Fixture {
         assert_eq!(messages[1]["data"], json!({"build": 513, "path": "C:\\new\\it's ✓"}));
         assert_eq!(history(hub, "team.chat"), ["hello"]);
         assert_eq!(history(hub, "audit"), [0, 1, 2, 3, 4]);
-        assert_eq!(history(hub, "$dead.workers"), ["impossible"]);
+        // One fixture has the dead letter still in the staging queue.
+        let letters = wait::until("the dead letter", || {
+            Some(history(hub, "$dead.workers")).filter(|all| !all.is_empty())
+        });
+        assert_eq!(letters, ["impossible"]);
         assert!(history(hub, "team.old").is_empty());
     }
 
-    /// The stored key names no account, so it must not suppress the message of one.
+    /// The key that 0.2.0 has stored names no account, so it must not suppress the message of one.
     fn check_idempotency_key(&self, hub: &Hub) {
         let publish = json!({"op": "publish", "channel": "team.ops", "data": "again", "once": "build-512"});
         let ids =
             [(); 2].map(|()| login(hub, self.token("bob")).ask_object(publish.clone()).json()["id"].clone());
-        assert!(ids[0] == ids[1] && ids[0] != self.manifest["message_id"], "{ids:?}");
+        assert_eq!(ids[0], ids[1]);
+        assert_eq!(ids[0] != self.manifest["message_id"], self.version == "0.2.0", "{ids:?}");
     }
 
     fn check_attachment(&self, hub: &Hub) {
         let authorization = format!("Authorization: Bearer {}", self.token("bob"));
         let message = login(hub, self.token("bob")).ask("history photos").json().to_string();
-        let name = self.manifest["files"].as_object().unwrap().keys().next().unwrap();
+        let file = self.manifest["files"].as_object().unwrap().keys().next();
+        let name = file.map_or_else(|| self.manifest["attachment"].as_str().unwrap(), String::as_str);
         assert!(message.contains(name), "{message}");
         assert_eq!(hub.http(&format!("GET /file/{name}"), &[&authorization], "").body, "quarterly report");
     }
@@ -186,29 +197,49 @@ fn history(hub: &Hub, channel: &str) -> Vec<Value> {
 const SAME_RETENTION: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
     OR name = 'team.ops' AND keep_ms = 3153600000000 AND keep_bytes = 1048576)";
 
+/// The versions that have fixtures of a single server. The second is a commit, the first in which servers share a database.
+const VERSIONS: [&str; 2] = ["0.2.0", "72804867"];
+
 #[test]
 fn sqlite_data_survives_an_upgrade() {
-    let fixture = Fixture::open("sqlite");
-    fixture.load_sqlite("alpha");
-    fixture.check_standalone(|| fixture.server("alpha"));
+    for version in VERSIONS {
+        let fixture = Fixture::of_version(version, "sqlite");
+        fixture.load_sqlite("alpha");
+        fixture.check_standalone(|| fixture.server("alpha"));
 
-    let database = rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
-    let count = format!("SELECT count(*) FROM channel WHERE {SAME_RETENTION}");
-    assert_eq!(database.query_row(&count, [], |row| row.get(0)), Ok(2));
+        let database = rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
+        let count = format!("SELECT count(*) FROM channel WHERE {SAME_RETENTION}");
+        assert_eq!(database.query_row(&count, [], |row| row.get(0)), Ok(2));
+    }
 }
 
 #[test]
 fn postgres_data_survives_an_upgrade() {
     let Some(postgres) = postgres::shared() else { return };
-    let (fixture, url) = (Fixture::open("postgres"), postgres.database());
-    let loaded = postgres.psql(&url).arg("-f").arg(fixture.source.join("alpha.sql")).output().unwrap();
-    assert!(loaded.status.success(), "{loaded:?}");
-    fixture.check_standalone(|| fixture.server("alpha").args(["--store", &url]));
+    for version in VERSIONS {
+        let (fixture, url) = (Fixture::of_version(version, "postgres"), postgres.database());
+        let loaded = postgres.psql(&url).arg("-f").arg(fixture.source.join("alpha.sql")).output().unwrap();
+        assert!(loaded.status.success(), "{loaded:?}");
+        fixture.check_standalone(|| fixture.server("alpha").args(["--store", &url]));
 
-    assert_eq!(
-        postgres.sql(&url, &format!("SELECT count(*) FROM hubbub.channel WHERE {SAME_RETENTION}")),
-        "2"
-    );
+        let count = format!("SELECT count(*) FROM hubbub.channel WHERE {SAME_RETENTION}");
+        assert_eq!(postgres.sql(&url, &count), "2");
+    }
+}
+
+#[test]
+fn a_file_that_was_merged_before_paths_were_recorded_is_recognized() {
+    let (fixture, earlier) = (Fixture::of_version("72804867", "sqlite"), Fixture::open("cluster"));
+    fixture.load_sqlite("alpha");
+    earlier.load_sqlite("beta");
+    let source = earlier.root.path().join("beta");
+    let database = rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
+    database.execute("ATTACH ?1 AS beta", [source.join("hubbub.db").to_str()]).unwrap();
+    database.execute("INSERT INTO merged_file SELECT number FROM beta.server", []).unwrap();
+    drop(database);
+
+    let merge = migrate(&fixture, &["--data-dir", "alpha", source.to_str().unwrap()]);
+    assert!(merge.ok().contains("already merged"));
 }
 
 fn migrate(fixture: &Fixture, args: &[&str]) -> Finished {

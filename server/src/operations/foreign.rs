@@ -4,11 +4,12 @@
 use super::context::{when_known, Asker, Caller, Result, Server};
 use super::logins::Check;
 use super::publish::{Grant, Messages};
-use crate::translate::{Draft, Naming};
+use crate::translate::Naming;
 use hubbub_hub::buffers::Received;
 use hubbub_hub::{Batch, Client, CommitReceipt, Item, Published};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::PayloadBuf;
+use hubbub_shared::message::Message;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::reply::{Done, Reply};
 use std::borrow::Cow;
@@ -19,7 +20,7 @@ pub struct Run<'b> {
     /// The channel, as the client names it.
     pub name: Cow<'b, str>,
     /// The messages. The protocol clears them when it has answered them.
-    pub drafts: Vec<Draft<'b>>,
+    pub drafts: Vec<Message<'b>>,
     grant: Option<Grant>,
     most: usize,
     received: Option<&'b Received>,
@@ -71,9 +72,9 @@ impl<'b> Run<'b> {
         self.most = 0;
         let items: &[Item<'_>] = match &self.drafts[..] {
             [only] => &[only.item()],
-            all => &all.iter().map(Draft::item).collect::<Vec<_>>(),
+            all => &all.iter().map(Message::item).collect::<Vec<_>>(),
         };
-        let is_inside = |draft: &Draft<'_>| {
+        let is_inside = |draft: &Message<'_>| {
             matches!(draft.payload, PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_)))
         };
         let received = self.received.filter(|_| self.drafts.iter().all(is_inside));

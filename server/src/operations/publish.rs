@@ -66,7 +66,7 @@ impl<'a> Messages<'a> {
     }
 }
 
-/// The pending result of [`Server::publish_item`]: the message's position, or `None` if another consumer has taken over the
+/// The pending result of [`Server::publish_message`]: the message's position, or `None` if another consumer has taken over the
 /// job and nothing was published.
 pub type Receipt = BoxFuture<'static, Result<Option<Published>, Refusal>>;
 
@@ -241,20 +241,21 @@ impl Server {
     ///
     /// # Errors
     /// Fails at once if the caller may not publish this. The future fails with `storage`.
-    pub fn publish_item(
+    pub fn publish_message(
         &self,
         caller: &Caller,
         channel: &str,
-        item: Item<'_>,
+        message: &Message<'_>,
         completes: Option<Lease>,
         batch: &mut Batch,
     ) -> Result<Receipt, Refusal> {
-        let grant = self.authorize(caller, channel, batch.now)?;
+        message.reply.as_deref().map(channel_str).transpose()?;
+        let (grant, item) = (self.authorize(caller, channel, batch.now)?, message.item());
         check_size(item.payload, item.headers, &self.hub.limits)?;
         self.publish_authorized(&grant.channel, &caller.name, item, completes, batch)
     }
 
-    /// Like [`Server::publish_item`], for a message of the hub itself or one that is authorized already.
+    /// Like [`Server::publish_message`], for a message of the hub itself or one that is authorized already.
     pub(super) fn publish_authorized(
         &self,
         channel: &Arc<Channel>,

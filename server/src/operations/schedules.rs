@@ -323,14 +323,14 @@ impl Server {
     /// Publishes a schedule with the current rights of its sender, and completes its timer.
     ///
     /// # Errors
-    /// `not-allowed` if the sender was revoked or may no longer write to the channel, and those of [`Server::publish_item`].
+    /// `not-allowed` if the sender was revoked or may no longer write to the channel, and those of [`Server::publish_message`].
     pub fn publish_scheduled(&self, schedule: &Schedule, lease: Lease, batch: &mut Batch) -> Result<Receipt> {
         let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
         check_not_revoked(sender, access)?;
         let login = access.login(principal(sender, access));
         let caller = Caller::deferred(ClientName::parse(from)?, login.into(), access, batch.now.unix_ms)?;
         batch.ran_command();
-        self.publish_item(&caller, schedule.channel(), schedule.message.item(), Some(lease), batch)
+        self.publish_message(&caller, schedule.channel(), &schedule.message, Some(lease), batch)
     }
 
     /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with `storage`.

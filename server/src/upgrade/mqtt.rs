@@ -1,8 +1,8 @@
 //! Imports MQTT state from the rows `value/mqtt/…` of the table `access`. A row without an entry is a deletion.
 
-use crate::translate::{each_header, Draft};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Credential, Principal};
+use hubbub_shared::message::Message;
 use hubbub_store::repository::queue::NewJob;
 use hubbub_store::repository::retained::{self, Retained};
 use hubbub_store::repository::session_queue::{self, Writes};
@@ -29,20 +29,9 @@ impl<T> Charged<T> {
 pub(super) fn import_retained(sql: &mut dyn Transaction) -> Result<(), Error> {
     for row in take(sql, "value/mqtt/retained/")? {
         let (channel, at_ms) = (row.get::<&str>(0)?, row.get(1)?);
-        let message = row.get::<Option<&str>>(2)?.and_then(parse::<Charged<Draft<'_>>>).map(|stored| {
-            let (draft, mut expires_ms) = (&stored.value, None);
-            each_header(draft.headers.as_deref().unwrap_or("{}"), |name, value| {
-                if name == "mqtt-expires" {
-                    expires_ms = value.parse().ok();
-                }
-            });
-            Retained {
-                owner: stored.owner(),
-                expires_ms,
-                headers: draft.headers.as_deref().map(str::to_owned),
-                reply: draft.reply.as_deref().map(str::to_owned),
-                payload: draft.stored_payload().into_owned(),
-            }
+        let message = row.get::<Option<&str>>(2)?.and_then(parse::<Charged<Message<'_>>>).map(|stored| {
+            let expires_ms = stored.value.headers.get("mqtt-expires").and_then(|at_ms| at_ms.parse().ok());
+            Retained { owner: stored.owner(), expires_ms, message: stored.value }
         });
         retained::import(sql, channel, message.as_ref(), at_ms)?;
     }
@@ -95,7 +84,7 @@ struct Filter {
 #[derive(Deserialize)]
 struct Entry {
     delivery: Value,
-    message: Option<(String, Draft<'static>)>,
+    message: Option<(String, Message<'static>)>,
     is_released: bool,
 }
 
@@ -165,10 +154,10 @@ fn import_entry(
 
     let (channel, draft) = (message.as_ref().map(|it| &*it.0), message.as_ref().map(|it| &it.1));
     let (headers, reply) =
-        draft.map(|draft| (draft.headers.as_deref(), draft.reply.as_deref())).unwrap_or_default();
+        draft.map(|draft| (draft.headers.as_json(), draft.reply.as_deref())).unwrap_or_default();
     let metadata =
         json!({ "delivery": delivery, "is_released": is_released, "headers": headers, "reply": reply });
-    let (metadata, payload) = (metadata.to_string(), draft.map(Draft::stored_payload).unwrap_or_default());
+    let (metadata, payload) = (metadata.to_string(), draft.map(Message::to_bytes).unwrap_or_default());
     let job = NewJob { key: Some(key), channel, metadata: &metadata, payload: &payload, ..NewJob::default() };
     write(Writes { add: vec![job], ..Writes::default() })
 }

@@ -1,26 +1,102 @@
-//! A consumer needs no socket and no server: only a database, and the engine.
+//! A consumer needs no socket: only a database, and the engine.
 
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
-use hubbub_hub::Hub;
-use hubbub_server::engine::{self, Engine};
+use hubbub_hub::{Batch, Hub, Now, Principal, Retention};
+use hubbub_server::access::Access;
+use hubbub_server::cluster::ServerManager;
+use hubbub_server::engine::{self, Engine, Seek};
 use hubbub_server::net::writer::Writer;
-use hubbub_server::store::Store;
+use hubbub_server::operations::{Caller, Server};
+use hubbub_server::services::Services;
+use hubbub_server::store::{self, RetentionPolicy, Store};
 use hubbub_shared::limits::Limits;
+use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::Code;
 use hubbub_store::repository::queue::{enqueue, Claim, NewJob};
-use hubbub_store::Sqlite;
+use hubbub_store::{Record, Sqlite};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Starts a server without a listener, whose channels are all durable.
+fn start() -> (Server, Arc<Writer>) {
+    let (services, access) = (Arc::<Services>::default(), Access::for_all().into());
+    let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
+    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
+    hub.channels.history.set_rules(vec![(Pattern::parse(">").unwrap(), Retention::default())]);
+
+    let mut database = Sqlite::in_memory(1 << 24).unwrap();
+    let policy = RetentionPolicy::load(&database, &[]).unwrap();
+    store::restore(&mut database, &policy, &hub).unwrap();
+    let store = Arc::new(Store::start(Box::new(database), None, &hub).unwrap());
+    let writer = Writer::start(hub.clone());
+    let completions = engine::run_completions(store.clone(), writer.clone());
+    std::thread::spawn(|| block_on(completions));
+    (Server::new(hub, services, cluster.into(), Some(store)), writer)
+}
+
+/// Reads to the end, in the smallest pages.
+fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Message<'static>)> {
+    let (entries, next) = block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 1, 0)).unwrap();
+    let rest = next.map(|next| read_all(engine, filter, next)).unwrap_or_default();
+    entries.into_iter().map(|entry| (entry.envelope.id, entry.message)).chain(rest).collect()
+}
+
+#[test]
+fn a_task_publishes_and_reads_in_both_directions() {
+    let (server, writer) = start();
+    let (name, login) = (ClientName::parse("task").unwrap(), server.access.login(Principal::Anonymous));
+    let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
+    let publish = |channel: &str, message: &Message<'_>| {
+        let mut batch = Batch::new(Now::read());
+        let receipt = server.publish_message(&caller, channel, message, None, &mut batch);
+        block_on(writer.finish(batch));
+        block_on(receipt?).map(|published| published.unwrap().first_id)
+    };
+
+    let sent = [&b"first"[..], b"\xff\0", b"third"].map(|bytes| {
+        let message =
+            Message::from_bytes(bytes, Headers::parse(r#"{"title":"cat"}"#).unwrap(), Some("r".into()));
+        (publish("photos.new", &message).unwrap(), message)
+    });
+    publish("other", &sent[0].1).unwrap();
+    assert_eq!(publish("$sys.forged", &sent[0].1).unwrap_err().code, Code::NotAllowed);
+
+    let engine = server.engine().unwrap();
+    assert_eq!(read_all(engine, "photos.*", Seek::after_place(0)), sent);
+    assert_eq!(read_all(engine, "photos.new", Seek::After(sent[0].0.into())), sent[1..]);
+    assert!(read_all(engine, "photos.new", Seek::NEWEST).iter().eq(sent.iter().rev()));
+    assert_eq!(read_all(engine, "photos.new", Seek::Before(sent[1].0)), sent[..1]);
+}
+
+#[test]
+fn paging_skips_no_message_that_shares_its_place_with_those_of_other_servers() {
+    let engine = start().0.engine().unwrap().clone();
+    let (at_ms, first) = (Now::read().unix_ms, MessageId::place_at(Now::read().unix_ms));
+    let ids =
+        [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId { place: first + n, server });
+    let import = engine.store.transact(move |transaction| {
+        for MessageId { place, server } in ids {
+            let (origin, server) = (&format!("server-{server}"), Some(server));
+            transaction.import("ops", &Record { place, server, origin, at_ms, ..Record::default() }, None)?;
+        }
+        Ok(())
+    });
+    block_on(import).unwrap();
+
+    let read = |seek| read_all(&engine, "ops", seek).into_iter().map(|(id, _)| id).collect::<Vec<_>>();
+    assert_eq!(read(Seek::after_place(0)), ids);
+    assert_eq!(read(Seek::After(ids[2].into())), ids[3..]);
+    assert!(read(Seek::NEWEST).iter().eq(ids.iter().rev()));
+    assert_eq!(read(Seek::Before(ids[2])), [ids[1], ids[0]]);
+}
+
 #[test]
 fn a_task_consumes_a_queue_and_retries_a_failed_job() {
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
-    let store = Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
-    let completions = engine::run_completions(store.clone(), Writer::start(hub));
-    std::thread::spawn(|| block_on(completions));
-    let engine = Engine { store, hints: Arc::default() };
-
+    let engine = start().0.engine().unwrap().clone();
     let attempts = block_on(async {
         let queue = engine.queue("thumbnails");
         let consumer = queue.consumer();

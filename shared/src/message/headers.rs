@@ -8,6 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
+/// The header of a payload that is not UTF-8. ntfy's apps know it too.
+pub const BASE64: (&str, &str) = ("encoding", "base64");
+
 /// Names and their values, in the order in which they were published.
 ///
 /// They are held as a JSON object of strings, so that encoders copy them without parsing. A lookup is linear in their size.
@@ -67,6 +70,13 @@ impl<'a> Headers<'a> {
         let mut found = None;
         self.scan(|key, value| found = found.or((key == name).then_some(value)));
         string(found?)
+    }
+
+    /// Returns whether they include [`BASE64`].
+    #[inline]
+    pub fn is_base64(&self) -> bool {
+        self.as_json().is_some_and(|json| json.contains(BASE64.1))
+            && self.get(BASE64.0).as_deref() == Some(BASE64.1)
     }
 
     /// Calls `each` with the name and the value of every header.

@@ -7,10 +7,10 @@ use super::index::Target;
 use super::message::Terms;
 use super::queue::{Entry, EntryId};
 use super::record::Key;
-use crate::translate::Draft;
 use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
 use hubbub_hub::{Item, PendingCommand};
+use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ pub struct Run {
     /// The channel.
     pub channel: String,
     /// The messages, each with its id and what its headers say.
-    pub messages: Vec<(MessageId, Terms, Draft<'static>)>,
+    pub messages: Vec<(MessageId, Terms, Message<'static>)>,
     /// The subscriptions that get them.
     pub targets: Vec<Target>,
     /// Set if the publisher waits for the commit.
@@ -54,7 +54,7 @@ impl Run {
         targets: Vec<Target>,
         hold: Option<Hold>,
     ) -> Run {
-        let messages = messages.iter().map(|(id, terms, item)| (*id, *terms, Draft::of(item))).collect();
+        let messages = messages.iter().map(|(id, terms, item)| (*id, *terms, item.to_message())).collect();
         Run { channel: channel.to_owned(), messages, targets, hold }
     }
 }

@@ -3,13 +3,14 @@
 
 use super::packet::property::*;
 use super::packet::{reason_of, PUBLISH};
-use super::read::{Message, Value};
+use super::read::{self, Value};
 use super::write::{long_property, push_bytes, push_text, push_varint, text_property, Wire};
-use crate::translate::{each_header, publishers_name, unpack, Draft, Headers, TOPICS};
+use crate::translate::{publishers_name, HeadersBuilder, TOPICS};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_hub::format::Verbatim;
 use hubbub_hub::{Format, Item, Now};
 use hubbub_shared::encoding::{MessageRef, Out, Payload};
+use hubbub_shared::message::{unpack, Headers, Message};
 use hubbub_shared::refusal::Refusal;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -28,17 +29,17 @@ const PLAIN: [&str; 3] = [r#"{"mqtt-qos":"0"}"#, r#"{"mqtt-qos":"1"}"#, r#"{"mqt
 
 /// A client's message as the hub publishes it. Without the time, it does not expire.
 #[inline]
-pub fn draft<'a>(message: &Message<'a>, now_ms: Option<i64>) -> Result<Draft<'a>, Refusal> {
+pub fn draft<'a>(message: &read::Message<'a>, now_ms: Option<i64>) -> Result<Message<'a>, Refusal> {
     if message.properties.0.iter().all(|(id, _)| *id == TOPIC_ALIAS) && !message.retain {
         if let Ok(text) = simdutf8::basic::from_utf8(message.payload) {
-            return Ok(Draft {
+            return Ok(Message {
                 payload: Payload::Text(text).into(),
-                headers: Some(PLAIN[usize::from(message.qos)].into()),
+                headers: Headers::trusted(Some(PLAIN[usize::from(message.qos)])),
                 reply: None,
             });
         }
     }
-    let (mut headers, mut reply) = (Headers::default(), None);
+    let (mut headers, mut reply) = (HeadersBuilder::default(), None);
     headers.reserve(MEDIA_TYPE);
     headers.set(QOS, itoa::Buffer::new().format(message.qos));
     if message.retain {
@@ -56,7 +57,7 @@ pub fn draft<'a>(message: &Message<'a>, now_ms: Option<i64>) -> Result<Draft<'a>
             _ => {}
         }
     }
-    let mut draft = Draft::new(message.payload, headers, reply);
+    let mut draft = Message::from_bytes(message.payload, headers.headers, reply);
     now_ms
         .into_iter()
         .for_each(|now_ms| expire(&mut draft, message.properties.number(MESSAGE_EXPIRY), now_ms));
@@ -64,9 +65,9 @@ pub fn draft<'a>(message: &Message<'a>, now_ms: Option<i64>) -> Result<Draft<'a>
 }
 
 /// Has a draft of [`draft`] expire after so many seconds. 0 is never, as with mosquitto.
-pub fn expire(draft: &mut Draft<'_>, seconds: Option<u32>, now_ms: i64) {
-    if let (Some(seconds @ 1..), Some(headers)) = (seconds, &mut draft.headers) {
-        headers.to_mut().insert_str(1, &format!(r#""{EXPIRES}":"{}","#, now_ms + 1000 * i64::from(seconds)));
+pub fn expire(draft: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
+    if let Some(seconds @ 1..) = seconds {
+        draft.headers.append(EXPIRES, &(now_ms + 1000 * i64::from(seconds)).to_string());
     }
 }
 
@@ -89,7 +90,7 @@ impl Terms {
         let Some(headers) = headers else { return terms };
         match PLAIN.iter().position(|plain| *plain == headers) {
             Some(qos) => terms.qos = qos as u8,
-            None => each_header(headers, |name, value| match name {
+            None => Headers::trusted(Some(headers)).for_each(|name, value| match name {
                 QOS => terms.qos = value.parse().unwrap_or(2),
                 RETAIN => terms.retain = true,
                 EXPIRES => terms.expires_ms = value.parse().unwrap_or(i64::MAX),

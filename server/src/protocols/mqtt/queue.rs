@@ -3,8 +3,8 @@
 use super::hold::Hold;
 use super::message::Delivery;
 use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
-use crate::translate::Draft;
 use hubbub_hub::Item;
+use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ pub struct Entry {
     /// How it is sent.
     pub delivery: Delivery,
     /// Its channel and its content, as long as it may have to be sent.
-    pub message: Option<Box<(String, Draft<'static>)>>,
+    pub message: Option<Box<(String, Message<'static>)>>,
     /// Whether the client has it, and only the last step of QoS 2 is left.
     pub is_released: bool,
     /// Whether it is in the session's durable queue, or on its way there.
@@ -49,7 +49,7 @@ impl Entry {
 
     /// The same with a copy of its message.
     pub fn with(self, channel: &str, item: &Item<'_>) -> Entry {
-        Entry { message: Some(Box::new((channel.to_owned(), Draft::of(item)))), ..self }
+        Entry { message: Some(Box::new((channel.to_owned(), item.to_message()))), ..self }
     }
 
     /// Releases its [`Hold`].

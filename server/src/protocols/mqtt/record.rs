@@ -3,8 +3,8 @@
 use super::filter::Filter;
 use super::message::Delivery;
 use super::queue::{Entry, EntryId};
-use crate::translate::Draft;
 use hubbub_hub::Principal;
+use hubbub_shared::message::{Headers, Message};
 use hubbub_store::repository::queue::{Job, NewJob};
 use hubbub_store::repository::sessions::Subscription;
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ pub struct Will {
     /// Its channel.
     pub channel: String,
     /// The message.
-    pub draft: Draft<'static>,
+    pub draft: Message<'static>,
     /// For how many seconds the client may be away.
     pub delay_s: u32,
     /// After how many seconds the message expires.
@@ -121,14 +121,14 @@ impl<'a> Encoded<'a> {
     pub fn new(
         id: EntryId,
         delivery: Delivery,
-        content: Option<(&'a str, &'a Draft<'a>, Cow<'a, [u8]>)>,
+        content: Option<(&'a str, &'a Message<'a>, Cow<'a, [u8]>)>,
         token: Option<i64>,
     ) -> Encoded<'a> {
         let draft = content.as_ref().map(|(_, draft, _)| *draft);
         let metadata = Metadata {
             delivery,
             is_released: draft.is_none(),
-            headers: draft.and_then(|draft| draft.headers.as_deref()).map(Cow::Borrowed),
+            headers: draft.and_then(|draft| draft.headers.as_json()).map(Cow::Borrowed),
             reply: draft.and_then(|draft| draft.reply.as_deref()).map(Cow::Borrowed),
             token,
         };
@@ -142,8 +142,7 @@ impl<'a> Encoded<'a> {
 
     /// Encodes an entry of the connection with this token.
     pub fn of(entry: &'a Entry, token: Option<i64>) -> Encoded<'a> {
-        let content =
-            entry.message.as_deref().map(|(channel, draft)| (&**channel, draft, draft.stored_payload()));
+        let content = entry.message.as_deref().map(|(channel, draft)| (&**channel, draft, draft.to_bytes()));
         Encoded::new(entry.id, entry.delivery, content, token)
     }
 
@@ -169,8 +168,8 @@ pub fn decode(job: Job, token: i64) -> Option<Entry> {
     let mut entry = Entry::new((message.parse().ok()?, subscription.parse().ok()?), stored.delivery);
     (entry.is_released, entry.is_stored) = (stored.is_released, true);
     if !stored.is_released {
-        let (headers, reply) = (stored.headers.map(Cow::into_owned), stored.reply.map(Cow::into_owned));
-        entry.message = Some(Box::new((job.channel?, Draft::from_stored(job.payload, headers, reply))));
+        let message = Message::from_bytes(&job.payload, Headers::trusted(stored.headers), stored.reply);
+        entry.message = Some(Box::new((job.channel?, message.into_owned())));
     }
     Some(entry)
 }

@@ -9,11 +9,11 @@ use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use crate::translate::Draft;
 use event_listener::Event;
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Now, PendingCommand};
+use hubbub_shared::message::Message;
 use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::retained::{self, Retained, Update};
@@ -38,36 +38,33 @@ const OVERHEAD: usize = 128;
 const ROWS_PER_TURN: usize = 500;
 
 /// A retained message.
-pub struct Message {
+pub struct Cached {
     /// Its content.
-    pub draft: Draft<'static>,
+    pub draft: Message<'static>,
     /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
     pub expires_ms: i64,
     owner: Tenant,
 }
 
-impl Message {
-    fn new(draft: Draft<'static>, owner: Tenant) -> Arc<Message> {
-        Arc::new(Message { expires_ms: Terms::of(draft.headers.as_deref()).expires_ms, draft, owner })
+impl Cached {
+    fn new(draft: Message<'static>, owner: Tenant) -> Arc<Cached> {
+        Arc::new(Cached { expires_ms: Terms::of(draft.headers.as_json()).expires_ms, draft, owner })
     }
 
-    fn from_row(row: Retained) -> Arc<Message> {
-        let draft = Draft::from_stored(row.payload, row.headers, row.reply);
-        Message::new(draft, Tenant::parse(&row.owner).unwrap_or_default())
+    fn from_row(row: Retained) -> Arc<Cached> {
+        Cached::new(row.message, Tenant::parse(&row.owner).unwrap_or_default())
     }
 
     fn to_row(&self) -> Retained {
         Retained {
             owner: self.owner.to_string(),
             expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
-            headers: self.draft.headers.as_deref().map(str::to_owned),
-            reply: self.draft.reply.as_deref().map(str::to_owned),
-            payload: self.draft.stored_payload().into_owned(),
+            message: self.draft.clone(),
         }
     }
 }
 
-fn size(channel: &str, draft: &Draft<'_>) -> usize {
+fn size(channel: &str, draft: &Message<'_>) -> usize {
     OVERHEAD + channel.len() + draft.bytes()
 }
 
@@ -82,7 +79,7 @@ pub struct RetainedStore {
 
 #[derive(Default)]
 struct State {
-    messages: BTreeMap<Arc<str>, Arc<Message>>,
+    messages: BTreeMap<Arc<str>, Arc<Cached>>,
     expiries: BTreeSet<(i64, Arc<str>)>,
     usage: Usage,
     /// The channels whose cached state is not in the database, and when they were updated.
@@ -98,7 +95,7 @@ struct State {
 }
 
 impl State {
-    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<Message>>) {
+    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
         if let Some(old) = self.messages.remove(channel) {
             self.usage.remove(old.owner, size(channel, &old.draft));
             self.expiries.remove(&(old.expires_ms, channel.clone()));
@@ -113,7 +110,7 @@ impl State {
     }
 
     /// Applies a row of the database, unless a newer update is buffered.
-    fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<Message>>) {
+    fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
         if !self.unsaved.contains_key(channel) {
             self.put(channel, message);
         }
@@ -160,7 +157,7 @@ impl RetainedStore {
     }
 
     /// Returns the first message whose channel starts with `prefix` and sorts after `after`.
-    pub fn next(&self, prefix: &str, after: &str) -> Option<(Arc<str>, Arc<Message>)> {
+    pub fn next(&self, prefix: &str, after: &str) -> Option<(Arc<str>, Arc<Cached>)> {
         let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let state = self.state.lock();
         let (channel, message) = state.messages.range::<str, _>((from, Bound::Unbounded)).next()?;
@@ -171,7 +168,7 @@ impl RetainedStore {
     ///
     /// # Errors
     /// `not-allowed` for an inbox, and `too-many` over quota.
-    pub fn check(&self, owner: Tenant, channel: &str, draft: &Draft<'_>) -> Result<(), Refusal> {
+    pub fn check(&self, owner: Tenant, channel: &str, draft: &Message<'_>) -> Result<(), Refusal> {
         // Every reader may publish to inboxes, which must not let it store anything.
         if is_hubs_own(channel) {
             return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
@@ -189,8 +186,8 @@ impl RetainedStore {
     /// Retains a message that passed [`RetainedStore::check`]. An empty one deletes the retained message.
     ///
     /// `publisher` is held until the update is on disk. Without one, it is written behind.
-    pub fn set(&self, owner: Tenant, channel: &str, draft: Draft<'_>, publisher: Option<PendingCommand>) {
-        let message = (!draft.payload.get().is_empty()).then(|| Message::new(draft.into_owned(), owner));
+    pub fn set(&self, owner: Tenant, channel: &str, draft: Message<'_>, publisher: Option<PendingCommand>) {
+        let message = (!draft.payload.get().is_empty()).then(|| Cached::new(draft.into_owned(), owner));
         let (channel, now, mut state) = (Arc::from(channel), Instant::now(), self.state.lock());
         let is_blind = message.is_none() && !state.messages.contains_key(&channel);
         state.put(&channel, message);
@@ -319,7 +316,7 @@ impl Task {
             }
             let updates = batch.iter().map(|(channel, message, at)| Update {
                 channel,
-                message: message.as_deref().map(Message::to_row),
+                message: message.as_deref().map(Cached::to_row),
                 at: *at,
             });
             retained::save(sql, &updates.collect::<Vec<_>>(), not_before_ms)
@@ -332,7 +329,7 @@ impl Task {
         match saved {
             Ok(saved) => {
                 for (channel, winner) in saved.superseded {
-                    state.put_stored(&channel.into(), winner.map(Message::from_row));
+                    state.put_stored(&channel.into(), winner.map(Cached::from_row));
                 }
                 if saved.versions.start == self.version {
                     self.version = saved.versions.end;
@@ -355,7 +352,7 @@ impl Task {
     async fn refresh(&mut self) -> Result<(), Refusal> {
         let since = self.version;
         let changes = self.engine.store.query(Tenant::default().id, move |sql| {
-            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), Message::from_row(row));
+            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), Cached::from_row(row));
             Ok(retained::changes(sql, since)?.map(convert))
         });
         let changes = changes.await?;

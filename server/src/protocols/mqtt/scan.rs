@@ -39,7 +39,7 @@ impl Scan {
             let (draft, number) = (&message.draft, self.filter.number);
             batch.worked(STORED + draft.bytes());
             let id = (session.server.hub.channels.history.next_id(batch.now.unix_ms, 1), number);
-            let delivery = self.filter.delivery(&Terms::of(draft.headers.as_deref()));
+            let delivery = self.filter.delivery(&Terms::of(draft.headers.as_json()));
             let mut state = session.state.lock();
             if !state.is_superseded(number, &channel) {
                 let entry = Entry::new(id, Delivery { retain: true, ..delivery });

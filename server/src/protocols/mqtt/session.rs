@@ -361,7 +361,7 @@ impl Session {
                 continue;
             };
             let is_due =
-                delivery.is_repeated || Terms::of(draft.headers.as_deref()).expires_ms > batch.now.unix_ms;
+                delivery.is_repeated || Terms::of(draft.headers.as_json()).expires_ms > batch.now.unix_ms;
             // The right may have been revoked since the message was queued. An inbox depends on no rule.
             let may_read = channel.starts_with("$inbox.") && !entry.is_stored
                 || self.server.access.may_see(link.login.as_deref(), Kind::Channel, channel);

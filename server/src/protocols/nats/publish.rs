@@ -5,11 +5,12 @@ use super::services::{Waiting, ABOUT, DISCOVERY, ERROR, NO_JETSTREAM, RESPOND};
 use super::write::violation;
 use super::{is_subject, Connection, LOOK};
 use crate::operations::{self, Call, NewRequest, Run, Server};
-use crate::translate::{each_header, Draft, SUBJECTS};
+use crate::translate::SUBJECTS;
 use hubbub_hub::check_size;
 use hubbub_hub::{Batch, Handler};
 use hubbub_shared::command::{Command, Verb, MAX_ARGS};
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Message;
 use hubbub_shared::refusal::{Code, Refusal};
 use std::time::Duration;
 
@@ -59,10 +60,10 @@ impl Connection {
     ) -> Result<(), Refusal> {
         let subject = publish.subject;
         let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
-        let draft = Draft::new(publish.payload, read::headers(publish.headers)?, reply);
+        let draft = Message::from_bytes(publish.payload, read::headers(publish.headers)?, reply);
         // Checked early, so that an oversized message does not fail the rest of its run.
-        check_size(draft.payload.get(), draft.headers.as_deref(), &server.hub.limits)?;
-        let is_alike = |first: &Draft<'_>| first.reply.is_some() == draft.reply.is_some();
+        check_size(draft.payload.get(), draft.headers.as_json(), &server.hub.limits)?;
+        let is_alike = |first: &Message<'_>| first.reply.is_some() == draft.reply.is_some();
         if !run.takes(subject) || !run.drafts.first().is_some_and(is_alike) {
             self.flush(run, server, batch);
             if self.is_for_hub(subject, &draft, server, batch) {
@@ -82,7 +83,7 @@ impl Connection {
 
     /// Handles a message that is for no channel. Returns whether it was one.
     #[inline]
-    fn is_for_hub(&self, subject: &str, draft: &Draft<'_>, server: &Server, batch: &mut Batch) -> bool {
+    fn is_for_hub(&self, subject: &str, draft: &Message<'_>, server: &Server, batch: &mut Batch) -> bool {
         let text = match draft.payload.get() {
             Payload::Bytes(_) => Err("services of the hub take and return UTF-8"),
             text => Ok(text),
@@ -92,10 +93,7 @@ impl Connection {
                 self.refuse(&violation("Publish", subject, Some(&refusal)), batch);
                 return true;
             }
-            let mut error = None;
-            each_header(draft.headers.as_deref().unwrap_or("{}"), |name, value| {
-                error = error.take().or((name == ERROR).then(|| value.to_owned()));
-            });
+            let error = draft.headers.get(ERROR);
             // The caller may have given up. NATS says nothing then.
             let _ = server.services.respond(
                 &self.client,

@@ -1,6 +1,7 @@
 //! Finds the operations in the bytes of a NATS client. Pure; nothing is copied.
 
-use crate::translate::Headers;
+use crate::translate::HeadersBuilder;
+use hubbub_shared::message::Headers;
 use hubbub_shared::refusal::Refusal;
 
 /// Bytes of a line before its payload. nats-server's default.
@@ -123,22 +124,21 @@ pub const STATUS: &str = "nats-status";
 /// Reads a block of headers.
 #[inline]
 pub fn headers(block: &[u8]) -> Result<Headers<'_>, Refusal> {
-    let mut headers = Headers::default();
     if block.is_empty() {
-        return Ok(headers);
+        return Ok(Headers::default());
     }
     let wrong = || Refusal::bad_argument("headers are UTF-8: NATS/1.0, and lines of the form NAME: VALUE");
     let text =
         std::str::from_utf8(block).ok().and_then(|text| text.strip_prefix("NATS/1.0")).ok_or_else(wrong)?;
-    let mut lines = text.lines();
+    let (mut lines, mut builder) = (text.lines(), HeadersBuilder::default());
     if let Some(status) = lines.next().map(str::trim).filter(|status| !status.is_empty()) {
-        headers.set(STATUS, status);
+        builder.set(STATUS, status);
     }
     for line in lines.filter(|line| !line.is_empty()) {
         let (name, value) = line.split_once(':').ok_or_else(wrong)?;
-        headers.add(name, value.trim_ascii())?;
+        builder.add(name, value.trim_ascii())?;
     }
-    Ok(headers)
+    Ok(builder.headers)
 }
 
 #[cfg(test)]

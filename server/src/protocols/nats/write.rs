@@ -1,8 +1,9 @@
 //! Writes messages and errors for NATS clients. Pure.
 
 use super::read::STATUS;
-use crate::translate::{publishers_name, unpack, ONLY_BASE64, SUBJECTS};
+use crate::translate::{publishers_name, ONLY_BASE64, SUBJECTS};
 use hubbub_shared::encoding::{MessageRef, Payload};
+use hubbub_shared::message::unpack;
 use hubbub_shared::refusal::{Code, Refusal};
 
 /// Appends a message. A client that does not know headers gets none.

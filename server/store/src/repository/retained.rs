@@ -5,6 +5,7 @@
 use super::feed::{self, Changes};
 use super::lock_hub;
 use crate::{Error, Param, Row, Sql, ToParam};
+use hubbub_shared::message::{Headers, Message};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Instant;
@@ -12,18 +13,14 @@ use std::time::Instant;
 const FEED: &str = "retained";
 
 /// A retained message.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Retained {
     /// The tenant that it is charged to.
     pub owner: String,
     /// When it expires, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
-    /// Its headers, as a JSON object.
-    pub headers: Option<String>,
-    /// The channel to reply to.
-    pub reply: Option<String>,
-    /// The bytes that were published.
-    pub payload: Vec<u8>,
+    /// The message.
+    pub message: Message<'static>,
 }
 
 /// A new state of one channel.
@@ -156,17 +153,18 @@ fn write(
     updates: &[(&str, Option<&Retained>, i64)],
 ) -> Result<(), Error> {
     let (mut rows, mut deleted) = (Vec::new(), Vec::new());
-    for &(channel, message, at_ms) in updates {
-        match message {
-            Some(message) => rows.push(vec![
+    let payloads: Vec<_> = updates.iter().map(|(_, row, _)| row.map(|row| row.message.to_bytes())).collect();
+    for (&(channel, row, at_ms), payload) in updates.iter().zip(&payloads) {
+        match row.zip(payload.as_deref()) {
+            Some((Retained { owner, expires_ms, message }, payload)) => rows.push(vec![
                 Param::Text(channel),
                 Param::Int(version.number),
                 Param::Int(at_ms),
-                message.owner.to_param(),
-                message.expires_ms.to_param(),
-                message.headers.to_param(),
-                message.reply.to_param(),
-                message.payload.to_param(),
+                owner.to_param(),
+                expires_ms.to_param(),
+                message.headers.as_json().map_or(Param::Null, Param::Text),
+                message.reply.as_deref().map_or(Param::Null, Param::Text),
+                Param::Bytes(payload),
             ]),
             None => deleted.push((channel, at_ms)),
         }
@@ -185,11 +183,7 @@ fn write(
 }
 
 fn decode(row: &Row) -> Result<Retained, Error> {
-    Ok(Retained {
-        owner: row.get(0)?,
-        expires_ms: row.get(1)?,
-        headers: row.get(2)?,
-        reply: row.get(3)?,
-        payload: row.get(4)?,
-    })
+    let (headers, reply): (Option<&str>, Option<&str>) = (row.get(2)?, row.get(3)?);
+    let message = Message::from_bytes(row.get(4)?, Headers::trusted(headers), reply.map(Into::into));
+    Ok(Retained { owner: row.get(0)?, expires_ms: row.get(1)?, message: message.into_owned() })
 }

@@ -2,14 +2,12 @@
 
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::encoding::{MessageRef, Payload};
-use hubbub_shared::message::Headers;
+use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::notification::Notification;
 
 /// The header of a message that says something about an earlier one: it was deleted, or was read.
 pub const EVENT: &str = "event";
-/// The header of a payload that is not text.
-pub const ENCODING: &str = "encoding";
 
 /// Appends a message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
@@ -72,7 +70,7 @@ pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out:
         field(name, value);
     }
     field("message", &payload.to_text());
-    if let Some(encoding) = headers.get(ENCODING) {
+    if let Some(encoding) = headers.get(BASE64.0) {
         field("encoding", &encoding);
     }
     if about.is_markdown {

@@ -6,7 +6,7 @@ use super::super::request::{check_json_size, is_yes, Request};
 use super::{actions, message, template};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_shared::encoding::lossy;
-use hubbub_shared::message::Headers;
+use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::notification::{self, Attachment};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
@@ -208,7 +208,7 @@ fn build<'a>(
         publication.text = match into_text(body) {
             Ok(text) => text,
             Err(bytes) => {
-                set(message::ENCODING, "base64");
+                set(BASE64.0, BASE64.1);
                 BASE64_STANDARD.encode(bytes).into()
             }
         };

@@ -50,7 +50,7 @@ impl Connection {
         let topic = self.topic(message)?;
         // Checked early, so that an oversized message does not fail the rest of its run.
         let mut draft = message::draft(message, Some(batch.now.unix_ms)).and_then(|draft| {
-            check_size(draft.payload.get(), draft.headers.as_deref(), &server.hub.limits).map(|()| draft)
+            check_size(draft.payload.get(), draft.headers.as_json(), &server.hub.limits).map(|()| draft)
         });
         let is_repeated = message.qos == 2 && self.session.state.lock().received.contains(&packet);
         if !messages.run.takes(&topic) || message.retain || is_repeated || draft.is_err() {

@@ -23,7 +23,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
     // Each payload is decoded once for all its targets.
     let payloads = writes.iter().map(|write| match write {
-        Write::Enqueue(run) => run.messages.iter().map(|(.., draft)| draft.stored_payload()).collect(),
+        Write::Enqueue(run) => run.messages.iter().map(|(.., draft)| draft.to_bytes()).collect(),
         _ => Vec::new(),
     });
     let payloads: Vec<Vec<Cow<'_, [u8]>>> = payloads.collect();

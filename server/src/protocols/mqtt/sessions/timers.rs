@@ -65,7 +65,7 @@ impl Mqtt {
         let (server, now_ms, owner) =
             (&self.server, batch.now.unix_ms, Tenant::parse(&owner).unwrap_or_default());
         message::expire(&mut draft, expiry_s, now_ms);
-        let is_retained = Terms::of(draft.headers.as_deref()).retain;
+        let is_retained = Terms::of(draft.headers.as_json()).retain;
 
         let publish = || -> Result<Receipt, Refusal> {
             let login = Arc::new(server.access.login(principal));
@@ -74,7 +74,7 @@ impl Mqtt {
             if is_retained {
                 self.retained.check(owner, &channel, &draft)?;
             }
-            server.publish_item(&caller, &channel, draft.item(), timer, batch)
+            server.publish_message(&caller, &channel, &draft, timer, batch)
         };
         let receipt = publish().inspect_err(|refusal| self.log(&name, refusal, batch)).ok()?;
         if is_retained {

@@ -1,0 +1,79 @@
+//! Pins the stored form of messages in the durable queue. Databases hold these bytes: add cases, and never change one.
+
+#![allow(clippy::unwrap_used)]
+
+use hubbub_server::engine::{self, schedules};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Item;
+use hubbub_store::repository::queue::{Job, Lease};
+use hubbub_store::repository::{envelope, inbox};
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
+const TEXT: Payload<'_> = Payload::Text("1");
+const JSON: Payload<'_> = Payload::Json("1");
+
+/// Decodes each form of a message after an envelope's `fields`, and checks that it is encoded in the current form.
+#[track_caller]
+fn check<T: Serialize + DeserializeOwned>(fields: &str) {
+    let reply = Item { headers: Some(r#"{"a":"b"}"#), reply: Some("r".into()), ..Item::new(TEXT) };
+    let rest = r#","kind":"text","headers":"{\"a\":\"b\"}","reply":"r""#;
+    for (stored, current, item) in [
+        ("", r#","kind":"text""#, Item::new(TEXT)),
+        (r#","is_json":false"#, r#","kind":"text""#, Item::new(TEXT)),
+        (r#","is_json":true"#, r#","kind":"json""#, Item::new(JSON)),
+        (r#","kind":"json""#, r#","kind":"json""#, Item::new(JSON)),
+        (r#","kind":"bytes""#, r#","kind":"bytes""#, Item::new(Payload::Bytes(b"\xff"))),
+        (rest, rest, reply),
+    ] {
+        let job = Job {
+            lease: Lease { job: 1, fence: 1 },
+            key: None,
+            owner: None,
+            channel: None,
+            created_ms: 0,
+            due_ms: 0,
+            attempts: 0,
+            metadata: format!("{{{fields}{stored}}}"),
+            payload: item.payload.as_bytes().into(),
+        };
+        let (decoded, message) = envelope::decode::<T>(&job).unwrap();
+        assert_eq!(message.item(), item, "{stored}");
+        assert_eq!(envelope::encode(&decoded, item), format!("{{{fields}{current}}}"));
+    }
+}
+
+#[test]
+fn jobs_and_dead_letters() {
+    let job = r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
+    check::<engine::Envelope>(job);
+    check::<engine::Envelope>(&format!(
+        r#"{job},"failure":{{"group":"workers","reason":"no","attempts":2}}"#
+    ));
+}
+
+#[test]
+fn schedules() {
+    for sender in [
+        r#"{"Principal":{"Account":[{"name":"bob","serial":18446744073709551615},{"Token":"819f1256f6a8"}]}}"#,
+        r#"{"Principal":"Operator"}"#,
+        r#"{"Address":"192.0.2.7"}"#,
+        r#"{"Name":"bob"}"#,
+    ] {
+        let fields = r#""id":"VeuDAW8000Kk","key":"k","at_ms":2,"created_ms":1,"from":"bob""#;
+        check::<schedules::Envelope>(&format!(r#"{fields},"sender":{sender}"#));
+    }
+}
+
+#[test]
+fn offline_messages() {
+    check::<inbox::Envelope>(r#""from":"bob","at_ms":1798283229910"#);
+}
+
+#[test]
+fn the_message_of_a_will() {
+    let stored = r#"{"payload":"/w==","headers":"{\"encoding\":\"base64\"}","reply":"r"}"#;
+    let message: hubbub_shared::message::Message<'_> = serde_json::from_str(stored).unwrap();
+    assert_eq!((&*message.to_bytes(), message.reply.as_deref()), (&b"\xff"[..], Some("r")));
+    assert_eq!(serde_json::to_string(&message).unwrap(), stored);
+}
