@@ -41,7 +41,9 @@ impl Fixture {
         let directory = self.root.path().join(server);
         fs::create_dir_all(&directory).unwrap();
         let dump = fs::read_to_string(self.source.join(format!("{server}.sql"))).unwrap();
-        rusqlite::Connection::open(directory.join("hubbub.db")).unwrap().execute_batch(&dump).unwrap();
+        let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
+        // The tables are in alphabetical order.
+        database.execute_batch(&format!("PRAGMA foreign_keys = OFF; {dump}")).unwrap();
     }
 
     fn server(&self, name: &str) -> Builder {
