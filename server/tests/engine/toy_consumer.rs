@@ -16,6 +16,7 @@ use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::Code;
+use hubbub_store::repository::history;
 use hubbub_store::repository::queue::{enqueue, Claim, NewJob};
 use hubbub_store::{Record, Sqlite};
 use std::sync::Arc;
@@ -38,9 +39,9 @@ fn start() -> (Server, Arc<Writer>) {
     (Server::new(hub, services, cluster.into(), Some(store)), writer)
 }
 
-/// Reads to the end, in the smallest pages.
+/// Reads to the end, in pages of three messages.
 fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Message<'static>)> {
-    let (entries, next) = block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 1, 0)).unwrap();
+    let (entries, next) = block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 3, 0)).unwrap();
     let rest = next.map(|next| read_all(engine, filter, next)).unwrap_or_default();
     entries.into_iter().map(|entry| (entry.envelope.id, entry.message)).chain(rest).collect()
 }
@@ -57,7 +58,7 @@ fn a_task_publishes_and_reads_in_both_directions() {
         block_on(receipt?).map(|published| published.unwrap().first_id)
     };
 
-    let sent = [&b"first"[..], b"\xff\0", b"third"].map(|bytes| {
+    let sent = [&b"first"[..], b"\xff\0", b"third", b"fourth"].map(|bytes| {
         let message =
             Message::from_bytes(bytes, Headers::parse(r#"{"title":"cat"}"#).unwrap(), Some("r".into()));
         (publish("photos.new", &message).unwrap(), message)
@@ -81,7 +82,12 @@ fn paging_skips_no_message_that_shares_its_place_with_those_of_other_servers() {
     let import = engine.store.transact(move |transaction| {
         for MessageId { place, server } in ids {
             let (origin, server) = (&format!("server-{server}"), Some(server));
-            transaction.import("ops", &Record { place, server, origin, at_ms, ..Record::default() }, None)?;
+            history::import(
+                transaction,
+                "ops",
+                Record { place, server, origin, at_ms, ..Record::default() },
+                None,
+            )?;
         }
         Ok(())
     });
