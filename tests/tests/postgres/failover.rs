@@ -3,6 +3,7 @@
 use crate::library::member;
 use crate::order::compare;
 use crate::{cluster, history, insist, keyed, on, promises, subscriber, Load, Running};
+use hubbub_tests::brokers::Connect;
 use hubbub_tests::postgres::Postgres;
 use hubbub_tests::process::Process;
 use hubbub_tests::{hub, hubbub, wait, Encoding};
@@ -134,8 +135,9 @@ fn caches_follow_a_replica_that_has_used_lost_versions_again() {
     replica.set("primary_conninfo = ''");
     replica.wait_for("postgres", "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)");
 
-    // Each database gets one change of the channels, one of the groups, and one of the ACLs.
+    // Each database gets one change of the retained messages, the channels, the groups, and the ACLs.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
+        assert!(Connect::default().to(hub).publish(&format!("state/{name}"), name, true) < 0x80);
         let mut operator = hub.operator();
         for line in ["create NAME about-NAME", "subscribe jobs group=NAME ack=on", "allow everyone NAME read"]
         {
@@ -155,4 +157,9 @@ fn caches_follow_a_replica_that_has_used_lost_versions_again() {
     for list in ["groups", "access"] {
         wait::until(list, || (has(list, "survivor") && !has(list, "lost")).then_some(()));
     }
+    wait::until("the retained message", || {
+        let mut app = Connect::default().to(&alpha);
+        app.subscribe("state/+", 0);
+        app.expect(0x31).ends_with(b"survivor").then(|| app.nothing_more())
+    });
 }

@@ -17,6 +17,7 @@ use hubbub_shared::message::Message;
 use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::retained::{self, Retained, Update};
+use hubbub_store::repository::FeedCursor;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::Future;
@@ -144,8 +145,13 @@ impl RetainedStore {
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
     pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), Refusal> {
-        let mut task =
-            Task { cache: self.clone(), engine: engine.clone(), version: 0, saved_ms: 0, has_expired: false };
+        let mut task = Task {
+            cache: self.clone(),
+            engine: engine.clone(),
+            cursor: FeedCursor::default(),
+            saved_ms: 0,
+            has_expired: false,
+        };
         task.refresh().await?;
 
         let this = self.clone();
@@ -249,7 +255,7 @@ struct Task {
     cache: Arc<RetainedStore>,
     engine: Engine,
     /// The version of the table that the cache reflects.
-    version: i64,
+    cursor: FeedCursor,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
     saved_ms: i64,
     /// Whether the table may have expired rows.
@@ -331,8 +337,8 @@ impl Task {
                 for (channel, winner) in saved.superseded {
                     state.put_stored(&channel.into(), winner.map(Cached::from_row));
                 }
-                if saved.versions.start == self.version {
-                    self.version = saved.versions.end;
+                if saved.versions.start == self.cursor.version {
+                    self.cursor.version = saved.versions.end;
                 }
                 self.saved_ms = saved.now_ms;
                 self.has_expired &= !has_expired;
@@ -350,7 +356,7 @@ impl Task {
 
     /// Applies the rows that have changed since the last call.
     async fn refresh(&mut self) -> Result<(), Refusal> {
-        let since = self.version;
+        let since = self.cursor;
         let changes = self.engine.store.query(Tenant::default().id, move |sql| {
             let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), Cached::from_row(row));
             Ok(retained::changes(sql, since)?.map(convert))
@@ -371,7 +377,7 @@ impl Task {
                 rt::turn_of_long_work().await;
             }
         }
-        self.version = changes.version;
+        self.cursor = changes.cursor;
         Ok(())
     }
 }

@@ -4,16 +4,25 @@
 //! its rows with that version, and logs its deletions. A reader that is too far behind gets a snapshot.
 
 use super::lock_hub;
-use crate::{Error, Param, Sql};
+use crate::{Error, Param, Reader, Sql};
 
 /// The number of versions for which a deletion is remembered. A guess at some minutes on a busy hub.
 const REMEMBERED_VERSIONS: i64 = 10_000;
 
+/// How far a cache has followed a feed. The default is the empty table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FeedCursor {
+    /// The [`Reader::generation`] in which the version was read. After a failover, the same version may mean other rows.
+    generation: u64,
+    /// The version of the table.
+    pub version: i64,
+}
+
 /// The changes of a table since some version.
 #[derive(Debug)]
 pub struct Changes<T> {
-    /// The version to continue from. Some rows may be newer, and are returned again then.
-    pub version: i64,
+    /// Where to continue. Some rows may be newer, and are returned again then.
+    pub cursor: FeedCursor,
     /// Whether `rows` is the whole table, so that everything else was deleted.
     pub is_snapshot: bool,
     /// The keys of deleted rows. Apply them before `rows`.
@@ -25,8 +34,8 @@ pub struct Changes<T> {
 impl<T> Changes<T> {
     /// Converts the rows.
     pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Changes<U> {
-        let Changes { version, is_snapshot, deleted, rows } = self;
-        Changes { version, is_snapshot, deleted, rows: rows.into_iter().map(convert).collect() }
+        let Changes { cursor, is_snapshot, deleted, rows } = self;
+        Changes { cursor, is_snapshot, deleted, rows: rows.into_iter().map(convert).collect() }
     }
 }
 
@@ -77,25 +86,30 @@ impl Version {
     }
 }
 
-/// Returns the changes after version `since`. `rows_after` reads the rows whose version exceeds its argument.
+/// Returns the changes after `since`. `rows_after` reads the rows whose version exceeds its argument.
 pub(super) fn changes<T>(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Reader,
     feed: &str,
-    since: i64,
+    since: FeedCursor,
     rows_after: impl FnOnce(&mut dyn Sql, i64) -> Result<Vec<T>, Error>,
 ) -> Result<Changes<T>, Error> {
     let (version, _) = head(sql, feed)?;
-    if version == since {
-        return Ok(Changes { version, is_snapshot: false, deleted: Vec::new(), rows: Vec::new() });
+    let cursor = FeedCursor { generation: sql.generation(), version };
+    if cursor == since {
+        return Ok(Changes { cursor, is_snapshot: false, deleted: Vec::new(), rows: Vec::new() });
     }
 
     let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
-    let deleted =
-        sql.query(select, &[&feed, &since])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    let deleted = sql
+        .query(select, &[&feed, &since.version])?
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
     // The horizon is read after the deletions, because it may move meanwhile. A restored backup has a lower version.
-    let is_snapshot = since < head(sql, feed)?.1 || version < since;
-    let rows = rows_after(sql, if is_snapshot { 0 } else { since })?;
-    Ok(Changes { version, is_snapshot, deleted, rows })
+    let is_snapshot =
+        cursor.generation != since.generation || !(head(sql, feed)?.1..=version).contains(&since.version);
+    let rows = rows_after(sql, if is_snapshot { 0 } else { since.version })?;
+    Ok(Changes { cursor, is_snapshot, deleted, rows })
 }
 
 /// Returns the version and the horizon of a feed.

@@ -15,7 +15,7 @@ pub mod schedule;
 pub mod session_queue;
 pub mod sessions;
 
-pub use feed::Changes;
+pub use feed::{Changes, FeedCursor};
 
 use crate::{Database, Error, Sql};
 

@@ -2,9 +2,9 @@
 //!
 //! Servers buffer updates, so these arrive out of order. The one that was published last, by the database clock, wins.
 
-use super::feed::{self, Changes};
+use super::feed::{self, Changes, FeedCursor};
 use super::lock_hub;
-use crate::{Error, Param, Row, Sql, ToParam};
+use crate::{Error, Param, Reader, Row, Sql, ToParam};
 use hubbub_shared::message::{Headers, Message};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -116,8 +116,8 @@ pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
     sql.execute("DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()", &[]).map(drop)
 }
 
-/// Returns the changes after a version, with the channel of each message. Version 0 is the empty table.
-pub fn changes(sql: &mut dyn Sql, since: i64) -> Result<Changes<(String, Retained)>, Error> {
+/// Returns the changes after a cursor, with the channel of each message.
+pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<(String, Retained)>, Error> {
     feed::changes(sql, FEED, since, |sql, after| {
         let select =
             "SELECT owner, expires_ms, headers, reply, payload, channel FROM mqtt_retained WHERE version > $1";

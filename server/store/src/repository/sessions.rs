@@ -2,10 +2,10 @@
 //!
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
 
-use super::feed::{self, Changes, Version};
+use super::feed::{self, Changes, FeedCursor, Version};
 use super::queue::{self, NewJob, QueueId};
 use super::{lock_hub, session_queue};
-use crate::{Error, Row, Sql};
+use crate::{Error, Reader, Row, Sql};
 use std::collections::HashMap;
 
 pub(super) const FEED: &str = "sessions";
@@ -302,8 +302,8 @@ macro_rules! select_sessions {
     };
 }
 
-/// Returns the changes after a version. Deletions are reported by key. Version 0 is the empty table.
-pub fn changes(sql: &mut dyn Sql, since: i64) -> Result<Changes<Session>, Error> {
+/// Returns the changes after a cursor. Deletions are reported by key.
+pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Session>, Error> {
     feed::changes(sql, FEED, since, |sql, after| {
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
         with_subscriptions(sql, &rows)

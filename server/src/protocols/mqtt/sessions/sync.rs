@@ -18,8 +18,8 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Farewell, Login, Now, PendingCommand, Principal};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::session_queue;
 use hubbub_store::repository::sessions::{self, Change};
+use hubbub_store::repository::{session_queue, FeedCursor};
 use hubbub_store::Transaction;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -36,7 +36,7 @@ impl Mqtt {
     pub(super) async fn start_sync(self: &Arc<Self>) -> Result<(), Refusal> {
         let mut task = Task {
             mqtt: self.clone(),
-            version: 0,
+            cursor: FeedCursor::default(),
             is_failing: false,
             is_stale: false,
             unconfirmed: Vec::new(),
@@ -53,7 +53,7 @@ impl Mqtt {
 struct Task {
     mqtt: Arc<Mqtt>,
     /// The version of the table that the index reflects.
-    version: i64,
+    cursor: FeedCursor,
     /// Whether the buffer has writes whose commit has failed. Their retry shows when the database is back.
     is_failing: bool,
     /// Whether the index or a connected session may lack something.
@@ -213,7 +213,7 @@ impl Task {
     /// Applies the changed sessions to the index, and loads what was queued for connected ones.
     async fn refresh(&mut self) -> Result<(), Refusal> {
         let mqtt = self.mqtt.clone();
-        let (runtime, since, origin) = (mqtt.runtime(), self.version, mqtt.server.hub.origin.clone());
+        let (runtime, since, origin) = (mqtt.runtime(), self.cursor, mqtt.server.hub.origin.clone());
         let read = runtime.engine.store.query(Tenant::default().id, move |sql| {
             Ok((sessions::changes(sql, since)?, session_queue::backlogs(sql, &origin)?))
         });
@@ -228,18 +228,18 @@ impl Task {
             changes.deleted.iter().filter_map(|key| Key::parse(key)).collect()
         };
         for key in deleted.into_iter().filter(|key| !present.contains(key)) {
-            self.apply(key, None, changes.version, &mut batch);
+            self.apply(key, None, changes.cursor.version, &mut batch);
             runtime.writer.pace(&mut batch).await;
         }
         for row in changes.rows {
             let Some(key) = Key::parse(&row.identity.key) else { continue };
             if changes.is_snapshot || mqtt.stored(key).is_none_or(|known| known.version != row.version) {
                 let stored = self.decode(key, row, &mut batch);
-                self.apply(key, Some(stored), changes.version, &mut batch);
+                self.apply(key, Some(stored), changes.cursor.version, &mut batch);
                 runtime.writer.pace(&mut batch).await;
             }
         }
-        self.version = changes.version;
+        self.cursor = changes.cursor;
         let _ = runtime.writer.hand_over(batch);
 
         let behind = backlogs.into_iter().filter_map(|(key, last)| {
