@@ -359,7 +359,14 @@ pub fn page(here: Page, from: Answers<'_>) -> (Page, bool) {
     let mut pages = vec![here];
     for answer in from.answers {
         match answer {
-            Ok(answer) => pages.extend(serde_json::from_str(&answer).ok()),
+            Ok(answer) => match serde_json::from_str(&answer) {
+                Ok(page) => pages.push(page),
+                Err(error) => {
+                    // Omitting it would move a cursor past its messages.
+                    log::warn!("cannot decode a page of messages: {error}");
+                    has_failed = true;
+                }
+            },
             // A server of another version does not know the question.
             Err(refusal) => has_failed |= refusal.code == Code::Storage,
         }
@@ -375,14 +382,14 @@ pub fn whole_page(here: Page, from: Answers<'_>) -> Result<Page, Refusal> {
     }
 }
 
-/// Merges another server's list, or that of the disk, into this one.
-pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) {
-    // Servers of another version may answer something else. Ignore it.
-    match (list, serde_json::from_str::<Option<L>>(other).ok().flatten()) {
+/// Merges another server's list, or that of the disk, into this one. Fails if it cannot be decoded.
+pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<()> {
+    match (list, serde_json::from_str::<Option<L>>(other)?) {
         (_, None) => {}
         (Some(list), Some(other)) => list.merge(other),
         (list, other) => *list = other,
     }
+    Ok(())
 }
 
 /// The services offered on this server, in alphabetical order.

@@ -434,7 +434,12 @@ pub fn gather<L: Merge + Default>(
                 }
                 from.missing.push(from.hub.name.clone());
             }
-            from.answers.iter().flatten().for_each(|answer| lists::merge(&mut list, answer));
+            for answer in from.answers.iter().flatten() {
+                if let Err(error) = lists::merge(&mut list, answer) {
+                    log::warn!("cannot decode a part of a list: {error}");
+                    from.missing.push(from.hub.name.clone());
+                }
+            }
             // This server's ACLs are authoritative: those of another server may lag behind.
             if let Some(list) = &mut list {
                 // Whoever may read a channel may know who else does.

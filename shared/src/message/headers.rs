@@ -11,6 +11,8 @@ use std::borrow::Cow;
 /// The header of a payload that is not UTF-8. ntfy's apps know it too.
 pub const BASE64: (&str, &str) = ("encoding", "base64");
 
+const NOT_STRINGS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
+
 /// Names and their values, in the order in which they were published.
 ///
 /// They are held as a JSON object of strings, so that encoders copy them without parsing. A lookup is linear in their size.
@@ -26,13 +28,14 @@ impl<'a> Headers<'a> {
         let (mut is_valid, mut names) = (true, Vec::new());
         let object = Scanner::new(json).object(|name, value| {
             if names.len() <= MAX_HEADERS {
+                let name = unescape(name);
                 is_valid &= value.starts_with('"') && !names.contains(&name);
                 names.push(name);
             }
             Ok(())
         });
         if object.is_err() || !is_valid {
-            return Err(Refusal::bad_argument("headers must be an object of strings, such as {\"k\":\"v\"}"));
+            return Err(Refusal::bad_argument(NOT_STRINGS));
         }
         if names.len() > MAX_HEADERS {
             return Err(Refusal::new(
@@ -128,11 +131,16 @@ impl<'a> Headers<'a> {
     fn scan<'s>(&'s self, mut each: impl FnMut(&str, &'s str)) {
         let Some(json) = self.as_json() else { return };
         let _ = Scanner::new(json).object(|name, value| {
-            let quoted = name.contains('\\').then(|| format!("\"{name}\""));
-            each(quoted.as_deref().and_then(string).as_deref().unwrap_or(name), value);
+            each(&unescape(name), value);
             Ok(())
         });
     }
+}
+
+/// Resolves the escapes in a name that is given without its quotes.
+fn unescape(name: &str) -> Cow<'_, str> {
+    let resolved = name.contains('\\').then(|| serde_json::from_str(&format!("\"{name}\"")).ok());
+    resolved.flatten().map_or(name.into(), Cow::Owned)
 }
 
 impl Serialize for Headers<'_> {
@@ -145,13 +153,21 @@ impl Serialize for Headers<'_> {
 }
 
 impl<'de> Deserialize<'de> for Headers<'_> {
-    /// Accepts more than [`MAX_HEADERS`], because the hub adds some to dead letters.
+    /// Accepts any object of strings, because stored messages must stay readable. The hub adds headers to dead letters, and earlier
+    /// versions accepted two spellings of one name.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let json = Option::<Box<RawValue>>::deserialize(deserializer)?;
-        match json.as_deref().map(|json| Headers::parse(json.get())) {
-            Some(Err(refusal)) if refusal.code != Code::TooMany => Err(D::Error::custom(refusal.message)),
-            _ => Ok(Headers::trusted(json.map(|json| Box::<str>::from(json).into_string()))),
+        let Some(json) = Option::<Box<RawValue>>::deserialize(deserializer)? else {
+            return Ok(Headers(None));
+        };
+        let mut has_only_strings = true;
+        let object = Scanner::new(json.get()).object(|_, value| {
+            has_only_strings &= value.starts_with('"');
+            Ok(())
+        });
+        if object.is_err() || !has_only_strings {
+            return Err(D::Error::custom(NOT_STRINGS));
         }
+        Ok(Headers(Some(Box::<str>::from(json).into_string().into())))
     }
 }
 
@@ -172,5 +188,15 @@ mod tests {
         let mut headers = Headers::parse("{ }").expect("they are valid");
         headers.set("a", "");
         assert_eq!(headers.as_json(), Some(r#"{"a":""}"#));
+    }
+
+    #[test]
+    fn two_spellings_of_a_name_are_refused_but_stay_readable_if_they_were_stored() {
+        let json = r#"{"a":"1","\u0061":"2"}"#;
+        assert!(Headers::parse(json).is_err());
+
+        let sent = serde_json::to_string(&Headers::trusted(Some(json))).expect("they are strings");
+        let received: Headers<'_> = serde_json::from_str(&sent).expect("what is written can be read");
+        assert_eq!(received.get("a").as_deref(), Some("1"));
     }
 }
