@@ -25,6 +25,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/016_wills.sql"),
     include_str!("../migrations/017_merged_path.sql"),
     include_str!("../migrations/018_empty_staging.sql"),
+    include_str!("../migrations/019_session_overflow.sql"),
     // Append here.
 ];
 

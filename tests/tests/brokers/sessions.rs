@@ -9,6 +9,7 @@ const APP: Connect<'_> =
 on_every_store!(
     a_message_of_a_kept_channel_is_in_the_session_when_it_is_acknowledged,
     a_durable_message_commits_with_its_copies_for_sessions,
+    a_connected_session_whose_stored_queue_overflows_is_disconnected,
     what_was_acknowledged_survives_a_kill,
     what_was_in_flight_goes_on_after_a_restart
 );
@@ -68,6 +69,23 @@ fn a_durable_message_commits_with_its_copies_for_sessions(disk: &Disk) {
         expected.iter().for_each(|text| assert_eq!(app.take(), *text));
         app.nothing_more();
     }
+}
+
+fn a_connected_session_whose_stored_queue_overflows_is_disconnected(disk: &Disk) {
+    let hub = disk
+        .hub()
+        .args(["--keep", "a=1d", "--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"])
+        .start();
+    let mut app = APP.to(&hub);
+    app.subscribe("a", 1);
+    let mut writer = hub.client(Encoding::Text);
+    for n in 0..20 {
+        writer.ask(&format!("publish a {n}{}", "x".repeat(10_000))).ok();
+    }
+    // It reads until the hub closes the connection, but acknowledges nothing.
+    app.socket.rest();
+
+    assert!(APP.to(&hub).take().starts_with("a 0x"));
 }
 
 fn what_was_in_flight_goes_on_after_a_restart(disk: &Disk) {

@@ -5,7 +5,7 @@
 
 use super::lock_hub;
 use super::queue::{self, Job, NewJob, QueueId, Usage};
-use crate::{Error, Param, Sql};
+use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap};
 
 /// The changes to one session's queue. They are applied in the order of the fields.
@@ -108,10 +108,30 @@ pub fn read(sql: &mut dyn Sql, session: QueueId, after: i64) -> Result<Vec<Job>,
     queue::list(sql, session, (after, i64::MAX), usize::MAX)
 }
 
-/// Returns the key and the last position of each session that has jobs and is connected to the server run `holder`.
-pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<(String, i64)>, Error> {
-    let select = "SELECT key, last_position FROM mqtt_session WHERE holder = $1 AND queued > 0";
-    sql.query(select, &[&holder])?.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+/// The stored queue of a connected session.
+#[derive(Debug)]
+pub struct Backlog {
+    /// The key of the session.
+    pub key: String,
+    /// The position of its last job.
+    pub last_position: i64,
+    /// The fencing token of the last connection that has missed a message, or 0. See [`record_overflow`].
+    pub overflow_token: i64,
+}
+
+/// Returns the sessions that are connected to the server run `holder`, and have jobs or have missed one.
+pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> {
+    let select = "SELECT key, last_position, overflow_token FROM mqtt_session
+        WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
+    let backlog =
+        |row: &Row| Ok(Backlog { key: row.get(0)?, last_position: row.get(1)?, overflow_token: row.get(2)? });
+    sql.query(select, &[&holder])?.iter().map(backlog).collect()
+}
+
+/// Records that the current connection of a session, if it has one, has missed a message for lack of room.
+pub fn record_overflow(sql: &mut dyn Sql, session: QueueId) -> Result<(), Error> {
+    let update = "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
+    sql.execute(update, &[&session]).map(drop)
 }
 
 /// Updates the counters of the sessions whose jobs are about to be deleted with a channel.

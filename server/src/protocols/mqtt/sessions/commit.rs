@@ -13,8 +13,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 
-/// A queue of this many bytes is long. Long queues may fill half of the capacity, and short ones three quarters, so that
-/// forgotten sessions do not keep out those in use. A guess.
+/// A queue of this many bytes is long. The long queues of absent clients may fill half of the capacity, and the others three
+/// quarters, so that forgotten sessions do not keep out those in use. A guess.
 const LONG_QUEUE: usize = 64 << 10;
 
 /// Applies writes, and returns the stale tokens among them. It runs on the store's thread.
@@ -69,27 +69,27 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
         has_room
     })?;
     if !full.is_empty() {
-        writes.iter().for_each(|write| log_dropped(write, &full));
+        report_dropped(sql, writes, full)?;
     }
     Ok(fenced)
 }
 
-/// Logs that `full` queues have dropped messages. It warns once each time that a client is away.
-fn log_dropped(write: &Write, full: &HashSet<SessionId>) {
-    match write {
-        Write::Enqueue(run) => {
-            for Target { session, .. } in &run.targets {
-                if full.contains(&session.fence.session) && !session.has_warned.swap(true, Ordering::Relaxed)
-                {
-                    log::warn!(client = &*session.name; "the queue of an MQTT session is full; new messages are dropped");
-                }
+/// Reports that `full` queues have dropped messages. A connected client is closed, and the log warns once per absence.
+fn report_dropped(sql: &mut dyn Sql, writes: &[Write], mut full: HashSet<SessionId>) -> Result<(), Error> {
+    for write in writes {
+        let Write::Enqueue(run) = write else { continue };
+        for Target { session, .. } in run.targets.iter().filter(|it| full.remove(&it.session.fence.session)) {
+            session_queue::record_overflow(sql, session.fence.session)?;
+            if !session.has_warned.swap(true, Ordering::Relaxed) {
+                log::warn!(client = &*session.name; "the queue of an MQTT session is full; new messages are dropped");
             }
         }
-        Write::Progress(fence, _) if full.contains(&fence.session) => {
-            log::debug!(session = fence.session; "the queue of an MQTT session has no room for its messages in flight");
-        }
-        _ => {}
     }
+    // The connections of the others still have these messages in memory.
+    for session in full {
+        log::debug!(session; "the queue of an MQTT session has no room for its messages in flight");
+    }
+    Ok(())
 }
 
 /// Returns whether a session's queue may take a message of `bytes`.
@@ -100,7 +100,7 @@ fn has_room(now: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
     } else {
         now.queue.jobs < MAX_SESSION_MESSAGES && now.queue.bytes < limits.max_queue
     };
-    let quarters = if now.queue.bytes + bytes < LONG_QUEUE { 3 } else { 2 };
+    let quarters = if now.is_attached || now.queue.bytes + bytes < LONG_QUEUE { 3 } else { 2 };
     let capacity = quota::capacity(limits) / 4 * quarters;
     let owner = Tenant::parse(now.owner).unwrap_or_default();
     fits && now.total_bytes + bytes <= capacity

@@ -18,8 +18,9 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Batch, Farewell, Login, Now, PendingCommand, Principal};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::session_queue::{self, Backlog};
 use hubbub_store::repository::sessions::{self, Change};
-use hubbub_store::repository::{session_queue, FeedCursor};
+use hubbub_store::repository::FeedCursor;
 use hubbub_store::Transaction;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -240,9 +241,17 @@ impl Task {
             }
         }
         self.cursor = changes.cursor;
+        for Backlog { key, overflow_token, .. } in &backlogs {
+            let session = Key::parse(key).and_then(|key| mqtt.session(key));
+            if let Some(session) =
+                session.filter(|it| it.fence.is_some_and(|fence| fence.token == *overflow_token))
+            {
+                batch.pushed(&session.client, session.client.outbox.overflow());
+            }
+        }
         let _ = runtime.writer.hand_over(batch);
 
-        let behind = backlogs.into_iter().filter_map(|(key, last)| {
+        let behind = backlogs.into_iter().filter_map(|Backlog { key, last_position: last, .. }| {
             let session = mqtt.session(Key::parse(&key)?)?;
             let cursor = session.state.lock().link.as_ref()?.cursor.filter(|cursor| *cursor < last)?;
             let (fence, tenant) = (session.fence?, session.client.tenant().id);
