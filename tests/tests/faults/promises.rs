@@ -38,11 +38,12 @@ promises! {
     REQUESTS "If a provider disconnects before it answers, the request goes to another one",
     REQUEST_TIME "| time limit of a request | 5 s; at most 1 h | `timeout_ms` | `timeout`; `bad-argument` |",
     EVENTS "Each server reports the events of the whole cluster to its own clients.",
+    "guarantees.md":
+    LOSS_SHOWS "A subscriber that misses messages sees a jump in `seq`, the notice `gap`, or the end of its connection.",
     "cluster.md":
     REACHES_ALL "A message published on one server reaches the subscribers on all servers once each",
-    LOSS_SHOWS "That shows as gaps in `seq` or as a notice.",
-    ONE_MEMBER "Each message goes to one member, if possible on the publisher's server.",
-    SUBSCRIBE_TIME "or after 250 ms if one does not respond.",
+    ONE_MEMBER "each message goes to at most one member, if possible on the publisher's server.",
+    SUBSCRIBE_TIME "`subscribe` is answered when all linked servers know of the subscription, or after 250 ms",
     LIST_TIME "Each server has a second to answer;",
     CLOSED_ONCE "each of its clients is reported as closed once",
     AGREE "Ten seconds after it heals, all servers agree again.",
