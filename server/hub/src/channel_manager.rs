@@ -608,7 +608,8 @@ impl ChannelManager {
         idle.set(channel, channel.is_idle());
     }
 
-    /// Evicts an idle channel, and with `discards` also its stored history. Returns whether there was one.
+    /// Evicts an idle channel, and with `discards` also its stored history, unless another server has subscribers to it.
+    /// Returns whether there was one.
     fn make_room(&self, discards: bool) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();
@@ -617,7 +618,8 @@ impl ChannelManager {
                 Some(freed) => {
                     drop(idle);
                     self.history.note_past(&channel, -(freed as isize));
-                    channel.is_discarded.store(discards, Ordering::Relaxed);
+                    let is_unused = !self.remote.contains_key(&channel.name);
+                    channel.is_discarded.store(discards && is_unused, Ordering::Relaxed);
                     self.history.note_changed(&channel);
                     self.remove(&channel);
                     return true;

@@ -1,5 +1,6 @@
 //! One hub, one database: servers are disposable, and link only with servers of the same database.
 
+use hubbub_store::{Sql, SqliteReader};
 use hubbub_tests::brokers::Connect;
 use hubbub_tests::cluster::{view, wait_one_hub};
 use hubbub_tests::disk::Store;
@@ -171,6 +172,30 @@ fn servers_are_killed_and_replaced_under_load_and_nothing_acknowledged_is_lost(d
     }
     assert!(accepts(last, &token) && !revoked.iter().any(|token| accepts(last, token)));
     assert!(connect(last).was_there);
+}
+
+#[test]
+fn eviction_spares_the_history_of_a_channel_with_subscribers_on_another_server() {
+    let cluster = Cluster::with(2, |_, hub| hub.args(["--max-channels", "8"]));
+    cluster.wait_joined();
+    let mut database = SqliteReader::open(cluster.hub(0).data_dir()).unwrap();
+    let mut stored = || {
+        let rows =
+            database.query("SELECT channel FROM history WHERE message = 'old' ORDER BY 1", &[]).unwrap();
+        rows.iter().map(|row| row.get(0).unwrap()).collect::<Vec<String>>()
+    };
+    let (mut publisher, mut subscriber) = (cluster.hub(0).operator(), cluster.hub(1).operator());
+    subscriber.ask("subscribe watched").ok();
+    for channel in ["watched", "unused"] {
+        publisher.ask(&format!("publish {channel} old")).ok();
+    }
+    wait::until("both to be saved", || (stored() == ["unused", "watched"]).then_some(()));
+
+    for n in 0..30 {
+        publisher.ask(&format!("publish new.{n} x")).ok();
+    }
+    wait::until("the eviction", || (!stored().contains(&"unused".to_owned())).then_some(()));
+    assert_eq!(stored(), ["watched"]);
 }
 
 #[test]
