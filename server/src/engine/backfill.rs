@@ -2,7 +2,7 @@
 //!
 //! Each page is committed with a compare-and-swap of its cursor, so any server can resume a copy, and none repeats a page.
 
-use super::group_job::GroupJob;
+use super::group_job::{Failure, GroupJob};
 use super::{Engine, Entry, Seek};
 use crate::cluster::hints::Hint;
 use hubbub_hub::groups::ConsumerGroup;
@@ -78,8 +78,8 @@ impl Engine {
 /// Converts a dead letter back to a job. Returns `None` if its channel is outside of `pattern`: groups with the same name
 /// share one channel of dead letters.
 fn revive(Entry { envelope, mut message, .. }: Entry, pattern: &Pattern) -> Option<GroupJob> {
-    let channel = message.headers.remove("channel").filter(|channel| pattern.matches(channel))?;
-    message.headers.remove("reason");
-    message.headers.remove("attempts");
+    let (channel, headers) =
+        Failure::remove_headers(&message.headers).filter(|(channel, _)| pattern.matches(channel))?;
+    message.headers = headers;
     Some(GroupJob::encode(&channel, &envelope, message.item()))
 }

@@ -1,6 +1,6 @@
 //! Encodes channel messages as the jobs of consumer groups. A job's key is the id of its message.
 
-use hubbub_shared::message::Item;
+use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
@@ -34,6 +34,44 @@ pub struct Failure {
     pub reason: String,
     /// The number of attempts.
     pub attempts: u32,
+}
+
+/// The headers that a dead letter gets. A publisher's header of such a name moves aside with [`DISPLACED`].
+const FAILURE_HEADERS: [&str; 3] = ["attempts", "channel", "reason"];
+const DISPLACED: &str = "original-";
+
+impl Failure {
+    /// Returns the headers of the dead letter of a job from `channel`.
+    pub fn add_headers(&self, channel: &str, job: &Headers<'_>) -> Headers<'static> {
+        let mut letter = Headers::default();
+        job.for_each(|name, value| {
+            let prefix = if is_reserved(name) { DISPLACED } else { "" };
+            letter.append(&format!("{prefix}{name}"), &value);
+        });
+        for (name, value) in
+            FAILURE_HEADERS.into_iter().zip([&self.attempts.to_string(), channel, &self.reason])
+        {
+            letter.append(name, value);
+        }
+        letter
+    }
+
+    /// Reverses [`Failure::add_headers`], and returns the job's channel and headers.
+    pub fn remove_headers(letter: &Headers<'_>) -> Option<(String, Headers<'static>)> {
+        let mut job = Headers::default();
+        letter.for_each(|name, value| {
+            if !is_reserved(name) {
+                job.append(name, &value);
+            } else if let Some(name) = name.strip_prefix(DISPLACED) {
+                job.append(name, &value);
+            }
+        });
+        Some((letter.get("channel")?.into_owned(), job))
+    }
+}
+
+fn is_reserved(header: &str) -> bool {
+    FAILURE_HEADERS.contains(&header.trim_start_matches(DISPLACED))
 }
 
 impl Envelope {

@@ -6,6 +6,7 @@
 use super::context::{Result, Server};
 use super::publish::Receipt;
 use crate::engine::{Envelope, Failure};
+use futures::FutureExt;
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_hub::{Batch, Principal};
 use hubbub_shared::limits::MAX_READER_DEAD_LETTER_BYTES;
@@ -96,11 +97,15 @@ impl Server {
         else {
             return Err(Refusal::new(Code::Internal, "its row in the database is damaged"));
         };
-        message.headers.set("attempts", &failure.attempts.to_string());
-        message.headers.set("channel", source);
-        message.headers.set("reason", &failure.reason);
+        message.headers = failure.add_headers(source, &message.headers);
 
         let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), batch.now)?;
+        if *channel.name == **source {
+            // The message is there already, and a copy would become the group's next job.
+            let lease = job.lease;
+            let acked = self.engine()?.store.transact_relaxed(move |sql| queue::ack(sql, &[lease]));
+            return Ok(acked.map(|result| result.map(|_| None)).boxed());
+        }
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
         batch.worked(job.payload.len());
         batch.ran_command();

@@ -118,7 +118,8 @@ fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Disk) {
     let [mut worker, mut namesake] = ["jobs", "other"]
         .map(|channel| member(&hub, &format!("subscribe {channel} group=workers ack=on attempts=1")));
     let mut operator = hub.operator();
-    operator.ask_object(json!({"op": "publish", "channel": "jobs", "data": [1], "headers": {"k": "v"}})).ok();
+    let headers = json!({"k": "v", "reason": "signup", "original-channel": "sms"});
+    operator.ask_object(json!({"op": "publish", "channel": "jobs", "data": [1], "headers": headers})).ok();
     operator.ask("publish other x").ok();
     for member in [&mut worker, &mut namesake] {
         answer(member, "nack");
@@ -128,9 +129,22 @@ fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Disk) {
     operator.ask("group retry workers jobs").ok();
     let job = answer(&mut worker, "ack");
     let fields = ["channel", "data", "headers", "attempt"].map(|field| job.get(field).clone());
-    assert_eq!(fields, [json!("jobs"), json!([1]), json!({"k": "v"}), json!(1)]);
+    assert_eq!(fields, [json!("jobs"), json!([1]), headers, json!(1)]);
     operator.ask("group retry workers jobs").ok();
     assert_eq!(disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"), ["0"]);
+}
+
+#[test]
+fn a_failed_dead_letter_does_not_return_to_its_own_channel() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.ask("subscribe $dead.workers group=workers ack=on attempts=1").ok();
+    let mut worker = member(&hub, "subscribe jobs group=workers ack=on attempts=1");
+    for data in ["first", "second"] {
+        hub.operator().ask(&format!("publish jobs {data}")).ok();
+        answer(&mut worker, "nack");
+        assert_eq!(answer(&mut operator, "nack").get("data"), data);
+    }
 }
 
 fn keyed(data: &str) -> Value {
