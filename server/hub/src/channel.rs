@@ -483,6 +483,7 @@ impl Channel {
         last_seq.fetch_max(state.seq, Ordering::AcqRel);
         state.dead = true;
         self.is_removed.store(true, Ordering::Relaxed);
+        (state.matched, state.matched_at) = Default::default();
         Some(state.forget())
     }
 

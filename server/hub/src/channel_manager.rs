@@ -29,6 +29,8 @@ use std::sync::Arc;
 
 /// Channels that get a second chance when room is needed. It bounds the time of one publish. A guess.
 const MAX_STEPS: usize = 64;
+/// With more unsaved channels and no memory to spare, publishers cannot open new ones. A guess at half a megabyte.
+const MAX_UNSAVED: usize = 1_000;
 /// Memory that a subscription takes. Measured with patterns of 16 tokens.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
 
@@ -202,6 +204,13 @@ impl ChannelManager {
     ) -> Result<Arc<Channel>, Refusal> {
         let bare = name.strip_prefix('#').unwrap_or(name);
         if !is_inbox(bare) || self.by_name.contains_key(bare) {
+            // An evicted channel stays in memory until the saver has seen it, so a flood would use up the reserve.
+            if memory::share() == 0
+                && !self.by_name.contains_key(bare)
+                && self.history.changed() > MAX_UNSAVED
+            {
+                return Err(memory::refusal());
+            }
             return self.open_as(name, || IdleChannels::key(tenant()), now);
         }
         let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
