@@ -1,6 +1,7 @@
 //! The MQTT state in the database: shared by servers, bounded, and manageable by admins.
 
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt};
+use hubbub_tests::disk::Store;
 use hubbub_tests::postgres::Postgres;
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::{hub, hubbub, on_every_store, wait, Cluster, Disk, Hub};
@@ -271,6 +272,23 @@ fn a_message_that_is_only_in_memory_is_not_acknowledged() {
     assert_eq!(app.message().text, "a lost");
     cluster.kill(0);
     assert_eq!(remote.puback(), REFUSED);
+}
+
+#[test]
+fn a_connected_session_gets_new_messages_after_the_database_has_lost_commits() {
+    let Some(disk) = Store::Postgres.disk() else { return };
+    let cluster = pair(&disk);
+    let (mut app, mut sensor) = (APP.to(cluster.hub(0)), client(cluster.hub(1)));
+    app.subscribe("a", 1);
+    assert_eq!(sensor.publish("a", "before", false), 0);
+    assert_eq!(app.take(), "a before");
+    wait::until("an empty queue", || (disk.sql("SELECT queued FROM mqtt_session") == ["0"]).then_some(()));
+
+    // A crash leaves this state if the commits since the subscription were not flushed.
+    disk.sql("UPDATE mqtt_session SET last_position = 0");
+    assert_eq!(["1", "2"].map(|n| sensor.publish("a", n, false)), [0; 2]);
+    assert_eq!(app.take(), "a 1");
+    assert_eq!(app.take(), "a 2");
 }
 
 #[test]

@@ -2,11 +2,17 @@
 //!
 //! A session has one consumer, which its fencing token selects, so its jobs need no leases. The consumer reads them with a
 //! cursor instead: a job's due time is its position, which is assigned in commit order.
+//!
+//! A crash or a failover of the database may undo commits that a cursor has passed. Positions therefore follow the database
+//! clock, so that those of lost jobs are not assigned again.
 
 use super::lock_hub;
 use super::queue::{self, Job, NewJob, QueueId, Usage};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap};
+
+/// The positions in one millisecond of the database clock. No queue gets as many jobs, so positions do not run ahead of it.
+const POSITIONS_PER_MS: i64 = 1_000;
 
 /// The changes to one session's queue. They are applied in the order of the fields.
 #[derive(Debug, Default)]
@@ -46,7 +52,7 @@ pub fn write(
     }
     lock_hub(sql)?;
     let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
-            coalesce(bytes, 0), (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage)
+            coalesce(bytes, 0), (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
         FROM mqtt_session LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner WHERE id = ANY($1)";
     let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
 
@@ -63,10 +69,10 @@ pub fn write(
             total_bytes: (row.get::<i64>(7)? + total_growth).max(0) as usize,
         };
 
-        let mut jobs = Vec::new();
+        let (mut jobs, floor) = (Vec::new(), row.get::<i64>(8)? * POSITIONS_PER_MS);
         for job in add {
             if admit(id, &now, job) {
-                position += 1;
+                position = floor.max(position + 1);
                 now.queue = Usage { jobs: now.queue.jobs + 1, bytes: now.queue.bytes + job.bytes() };
                 now.owner_bytes += job.bytes();
                 now.total_bytes += job.bytes();
