@@ -126,6 +126,9 @@ pub trait Transaction: Sql {
     fn note_taken(&mut self, channel: &str, stem: &str, taken: &Taken, now_ms: i64) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
+    /// Returns the version of [`crate::repository::sessions::changes`], as of the start of the transaction or later. It is read
+    /// together with [`Transaction::groups_version`].
+    fn sessions_version(&mut self) -> Result<i64, Error>;
     /// Adds jobs to each of the consumer groups, except for those whose key the group has. This is part of publishing, so
     /// a database may buffer them, and report an error later.
     fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {

@@ -16,6 +16,7 @@ on_every_store!(
     a_message_with_qos_2_writes_only_its_packet_id,
     another_server_publishes_a_delayed_will_and_expires_the_session,
     admins_list_and_discard_sessions,
+    a_durable_message_reaches_a_subscription_that_the_index_lacks,
 );
 
 const APP: Connect<'_> =
@@ -180,6 +181,20 @@ fn admins_list_and_discard_sessions(disk: &Disk) {
     assert!(!APP.to(&hub).was_there);
 }
 
+fn a_durable_message_reaches_a_subscription_that_the_index_lacks(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+    let (mut app, mut sensor) = (APP.to(&hub), client(&hub));
+    app.subscribe("log", 0);
+
+    // Without this table, the index cannot follow the change that another server would make for a new `SUBSCRIBE`.
+    disk.sql("ALTER TABLE mqtt_deletion RENAME TO hidden");
+    disk.sql("UPDATE mqtt_subscription SET filter = 'log/#', options = 1");
+    disk.sql("UPDATE mqtt_session SET version = version + 1");
+    disk.sql("UPDATE mqtt_feed SET version = version + 1 WHERE name = 'sessions'");
+    assert!(sensor.publish("log", "x", false) < REFUSED);
+    assert_eq!(disk.sql("SELECT queued FROM mqtt_session"), ["1"]);
+}
+
 #[test]
 fn an_anonymous_reader_has_no_more_sessions_than_connections() {
     let hub = Hub::with(["--user-connections", "3"]);
@@ -272,6 +287,27 @@ fn a_message_that_is_only_in_memory_is_not_acknowledged() {
     assert_eq!(app.message().text, "a lost");
     cluster.kill(0);
     assert_eq!(remote.puback(), REFUSED);
+}
+
+#[test]
+fn a_server_without_the_database_serves_a_new_subscription_on_another() {
+    let Some(database) = Postgres::start(&[]) else { return };
+    let url = database.database();
+    database.sql(&url, "CREATE ROLE cut_off SUPERUSER LOGIN");
+    let urls = [url.clone(), url.replace("hubbub@", "cut_off@")];
+    let cluster = Cluster::with(2, move |at, builder| builder.args(["--store", &urls[at]]));
+    cluster.wait_joined();
+    let mut sensor = client(cluster.hub(1));
+
+    database.sql(&url, "ALTER ROLE cut_off NOLOGIN");
+    let terminate = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'cut_off'";
+    wait::until("its connections to end", || (database.sql(&url, terminate).trim() == "0").then_some(()));
+
+    let mut app = APP.to(cluster.hub(0));
+    assert_eq!(app.subscribe("a", 1), 1);
+    sensor.start_publish("a", "x", false);
+    assert_eq!(app.take(), "a x");
+    assert!(sensor.puback() < REFUSED);
 }
 
 #[test]

@@ -143,6 +143,7 @@ impl Buffer {
     }
 
     /// Returns a future that completes when the task has tried to commit all earlier writes, and to refresh the index.
+    /// It fails if the refresh has failed.
     pub fn sync(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.state.lock().waiters.push(sender);
@@ -165,7 +166,7 @@ impl Buffer {
         self.state.lock().deadline()
     }
 
-    /// Takes the waiters of [`Buffer::sync`]. Dropping them completes their futures.
+    /// Takes the waiters of [`Buffer::sync`]. Dropping them fails their futures.
     pub fn take_waiters(&self) -> Vec<oneshot::Sender<()>> {
         std::mem::take(&mut self.state.lock().waiters)
     }

@@ -96,6 +96,10 @@ pub struct Index {
     pub counts: Usage,
     /// The number of connected sessions, by the origin of their server.
     holders: HashMap<Arc<str>, usize>,
+    /// The version of the table up to which all changes are applied.
+    version: i64,
+    /// Newer sessions that other servers have sent, because this one did not read them in time.
+    pushed: Option<Box<Index>>,
 }
 
 /// The targets that have one pattern.
@@ -128,7 +132,7 @@ impl Index {
 
     /// Returns whether any subscription may queue messages.
     pub fn has_targets(&self) -> bool {
-        !self.tree.is_empty()
+        !self.tree.is_empty() || self.pushed.is_some()
     }
 
     /// Returns the subscriptions with QoS 1 or 2 that cover a channel.
@@ -136,7 +140,40 @@ impl Index {
         let mut found = Vec::new();
         self.tree.each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
         found.retain(|target| !target.route().filter.excludes(channel));
+        if let Some(pushed) = &self.pushed {
+            pushed.overlay(channel, &mut found);
+        }
         found
+    }
+
+    /// Corrects the `targets` that an older index has found for a channel: the sessions in this one replace their unshared
+    /// subscriptions.
+    pub fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
+        targets.retain(|target| target.route().group.is_some() || self.get(target.session.key).is_none());
+        targets.extend(self.matching(channel).into_iter().filter(|target| target.route().group.is_none()));
+    }
+
+    /// Returns the version of the table up to which all changes are applied.
+    pub fn version(&self) -> i64 {
+        self.version
+    }
+
+    /// Records that all changes up to `version` are applied, and drops the pushed sessions that this makes obsolete.
+    pub fn advance(&mut self, version: i64, is_snapshot: bool) {
+        self.version = version;
+        // After a failover, the table may never reach their versions.
+        let pushed = self.pushed.take().filter(|_| !is_snapshot);
+        for session in pushed.iter().flat_map(|pushed| pushed.all()) {
+            self.push(session);
+        }
+    }
+
+    /// Adds a session that another server has sent, unless a newer state is known. Only [`Index::matching`] sees it.
+    pub fn push(&mut self, session: Arc<Stored>) {
+        let known = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
+        if session.version > known.map_or(self.version, |known| known.version) {
+            self.pushed.get_or_insert_default().put(session.key, Some(session));
+        }
     }
 
     /// Replaces or removes a session, and returns the old one.

@@ -19,9 +19,10 @@ use super::quota;
 use super::record::{self, Key, PendingWill, Will};
 use super::retained::RetainedStore;
 use super::session::{Link, Session, State, STORED};
-use crate::engine::{Barrier, Engine, Hint, Rpc};
+use crate::engine::{Engine, Hint, Rpc};
 use crate::net::writer::Writer;
 use crate::operations::Server;
+use futures::future::{join_all, ready, FutureExt};
 use hubbub_hub::quota::{exceeded, Tenant, Tier};
 use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
 use hubbub_shared::access::Kind;
@@ -63,8 +64,10 @@ struct Runtime {
     /// The server's store. In a cluster without a shared database, it has the sessions of this server only.
     engine: Engine,
     writer: Arc<Writer>,
-    /// Makes the other servers commit their buffers and refresh their indexes.
-    barrier: Arc<Barrier>,
+    /// Makes another server commit its buffer and refresh its index. Fails if that cannot read the database.
+    sync: Arc<Rpc>,
+    /// Sends a stored session to a server whose index lacks it.
+    push: Arc<Rpc>,
     relay: Arc<Rpc>,
 }
 
@@ -123,10 +126,17 @@ impl Mqtt {
         self.retained.start(&engine, writer).await?;
 
         let (this, buffer, cluster) = (self.clone(), self.buffer.clone(), &self.server.cluster);
+        let receiver = self.clone();
         self.runtime.get_or_init(|| Runtime {
             engine,
             writer: writer.clone(),
-            barrier: Barrier::start("mqtt-sessions", cluster, writer, move || buffer.sync()),
+            sync: Rpc::start("mqtt-sessions", cluster, writer, move |(), _| {
+                buffer.sync().map(|it| it.is_ok())
+            }),
+            push: Rpc::start("mqtt-push", cluster, writer, move |row, batch| {
+                receiver.receive_session(row, batch);
+                ready(true)
+            }),
             relay: Rpc::start("mqtt-relay", cluster, writer, move |relayed, batch| {
                 this.receive(relayed, batch)
             }),
@@ -212,7 +222,7 @@ impl Mqtt {
 
         // The previous connection's server closes it and commits its queue before it confirms.
         runtime.engine.hints.announce(Hint::Sessions);
-        let _ = futures::join!(self.buffer.sync(), self.await_servers());
+        let _ = futures::join!(self.buffer.sync(), self.await_servers(&[]));
         let current = self.stored(opened.session.key).map(|stored| stored.fence.token);
         if opened.session.fence.is_some_and(|fence| Some(fence.token) < current) {
             return Err(Refusal::new(Code::Storage, "another connection has taken over this client id"));
@@ -273,9 +283,17 @@ impl Mqtt {
         self.server.cluster.peer_timeout.max(MIN_TIMEOUT)
     }
 
-    /// Waits until the linked servers have applied what is committed.
-    async fn await_servers(&self) {
-        self.runtime().barrier.wait(self.timeout()).await;
+    /// Waits until the linked servers have applied what is committed. Those that fail to, or take too long, are sent the
+    /// `changed` sessions. Otherwise they would acknowledge messages without passing them to these sessions.
+    async fn await_servers(&self, changed: &[sessions::Session]) {
+        let Runtime { sync, push, .. } = self.runtime();
+        let update = |to: Arc<str>| async move {
+            if !sync.call(to.clone(), (), self.timeout()).await && self.is_shared {
+                // This needs no database, so a server that runs at all replies soon.
+                join_all(changed.iter().map(|row| push.call(to.clone(), row, self.timeout() / 4))).await;
+            }
+        };
+        join_all(self.server.cluster.peers.origins().into_iter().map(update)).await;
     }
 
     /// Takes the next fencing token of a stored session.

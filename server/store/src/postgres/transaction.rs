@@ -28,6 +28,7 @@ pub struct PostgresTransaction<'a> {
     later: Vec<(&'static str, Values)>,
     /// Read together with the locks, so that a publish needs no further round trip.
     groups_version: i64,
+    sessions_version: i64,
     /// The last position of a durable message, once its row is locked, and whether the commit has to store it.
     position: Option<(u64, bool)>,
     is_over: bool,
@@ -58,6 +59,8 @@ const LOCK: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
     WHERE name = ANY($1) ORDER BY id FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position WHERE $1 FOR UPDATE";
+const VERSIONS: &str =
+    "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0) FROM hubbub.hub";
 const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const SOON: &str = "SET LOCAL synchronous_commit = off";
@@ -81,6 +84,7 @@ impl<'a> PostgresTransaction<'a> {
             new: Collected::default(),
             later: Vec::new(),
             groups_version: 0,
+            sessions_version: 0,
             position: None,
             is_over: false,
         };
@@ -118,7 +122,7 @@ impl<'a> PostgresTransaction<'a> {
             (if durability == Durability::Disk { ON_DISK } else { SOON }, Vec::new()),
             (LOCK_POSITION, vec![Box::new(durability == Durability::Disk && !names.is_empty())]),
             (LOCK, vec![Box::new(names.clone())]),
-            ("SELECT groups_version FROM hubbub.hub", Vec::new()),
+            (VERSIONS, Vec::new()),
         ];
         first.extend(wanted.take());
         let mut found = self.connection.together(&first)?.into_iter().skip(2);
@@ -127,8 +131,9 @@ impl<'a> PostgresTransaction<'a> {
         self.position =
             found.next().unwrap_or_default().first().map(|row| (row.get::<_, i64>(0) as u64, false));
         self.know(&found.next().unwrap_or_default());
-        self.groups_version =
-            found.next().unwrap_or_default().first().map_or(-1, |row| row.get::<_, i32>(0).into());
+        let versions = found.next().unwrap_or_default();
+        (self.groups_version, self.sessions_version) =
+            versions.first().map_or((-1, -1), |row| (row.get::<_, i32>(0).into(), row.get(1)));
         for row in found.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;
             let taken = Taken {
@@ -244,6 +249,10 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn groups_version(&mut self) -> Result<i64, Error> {
         Ok(self.groups_version)
+    }
+
+    fn sessions_version(&mut self) -> Result<i64, Error> {
+        Ok(self.sessions_version)
     }
 
     fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {

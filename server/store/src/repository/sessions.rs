@@ -6,6 +6,7 @@ use super::feed::{self, Changes, FeedCursor, Version};
 use super::queue::{self, NewJob, QueueId};
 use super::{lock_hub, session_queue};
 use crate::{Error, Reader, Row, Sql};
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 pub(super) const FEED: &str = "sessions";
@@ -20,7 +21,7 @@ pub const PACKET_BYTES: usize = 32;
 pub type SessionId = QueueId;
 
 /// The right of one connection to change a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The session.
     pub session: SessionId,
@@ -29,7 +30,7 @@ pub struct Fence {
 }
 
 /// Who uses a session.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Identity {
     /// Identifies the session: a hash of the account and the client id.
     pub key: String,
@@ -50,7 +51,7 @@ pub struct Identity {
 }
 
 /// A stored session.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Session {
     /// Its id and its current token.
     pub fence: Fence,
@@ -67,7 +68,7 @@ pub struct Session {
 }
 
 /// A subscription of a session.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Subscription {
     /// Identifies it within the session.
     pub number: u64,
@@ -304,10 +305,13 @@ macro_rules! select_sessions {
 
 /// Returns the changes after a cursor. Deletions are reported by key.
 pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Session>, Error> {
-    feed::changes(sql, FEED, since, |sql, after| {
-        let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
-        with_subscriptions(sql, &rows)
-    })
+    feed::changes(sql, FEED, since, changed_after)
+}
+
+/// Returns the sessions whose latest change is newer than `version`.
+pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<Session>, Error> {
+    let rows = sql.query(select_sessions!("WHERE version > $1"), &[&version])?;
+    with_subscriptions(sql, &rows)
 }
 
 /// Lists at most `limit` sessions in the order of their ids: all, or those with a client id or a name.

@@ -6,7 +6,7 @@ use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::page::to_columns;
-use crate::repository::{groups, history};
+use crate::repository::history;
 use crate::{ChannelState, Error, Kind, Param, Record, Row, Sql, Taken, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
@@ -69,8 +69,10 @@ pub struct SqliteTransaction<'a> {
     pub(super) last_place: u64,
     /// The last position of a durable message, once it has been read.
     position: Option<u64>,
-    /// [`groups::version`], once it has been read and until a statement may have changed it.
+    /// [`Transaction::groups_version`], once it has been read and until a statement may have changed it.
     groups_version: Option<i64>,
+    /// [`Transaction::sessions_version`], once it has been read.
+    sessions_version: Option<i64>,
     state: State,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -104,6 +106,7 @@ impl<'a> SqliteTransaction<'a> {
             last_place,
             position: None,
             groups_version: None,
+            sessions_version: None,
             state: State::Open,
             _guard: guard,
         };
@@ -195,6 +198,14 @@ impl<'a> SqliteTransaction<'a> {
         Ok((last_seq, durable_seq))
     }
 
+    /// Reads and caches the versions of the groups and of the sessions.
+    fn read_versions(&mut self) -> Result<(i64, i64), Error> {
+        let select =
+            "SELECT groups_version, coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0) FROM hub";
+        let row = self.query_one(select, &[])?;
+        Ok((*self.groups_version.insert(row.get(0)?), *self.sessions_version.insert(row.get(1)?)))
+    }
+
     /// Changes something, so that the commit writes to the disk.
     pub(crate) fn touch(&mut self) -> Result<(), Error> {
         self.part(|this| {
@@ -249,8 +260,11 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn groups_version(&mut self) -> Result<i64, Error> {
-        let version = self.groups_version.map_or_else(|| groups::version(self), Ok)?;
-        Ok(*self.groups_version.insert(version))
+        self.groups_version.map_or_else(|| Ok(self.read_versions()?.0), Ok)
+    }
+
+    fn sessions_version(&mut self) -> Result<i64, Error> {
+        self.sessions_version.map_or_else(|| Ok(self.read_versions()?.1), Ok)
     }
 
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {

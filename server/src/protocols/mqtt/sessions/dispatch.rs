@@ -3,10 +3,11 @@
 use super::super::buffer::{Run, Write};
 use super::super::filter::NO_LOCAL;
 use super::super::hold::{Hold, Waiter};
-use super::super::index::{Stored, Target};
+use super::super::index::{Index, Stored, Target};
 use super::super::message::Terms;
 use super::super::queue::Entry;
 use super::super::quota;
+use super::super::record::Key;
 use super::super::session::{is_live_only, STORED};
 use super::commit::commit;
 use super::Mqtt;
@@ -18,6 +19,7 @@ use hubbub_shared::access::Kind;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_store::repository::sessions;
 use hubbub_store::{Error, Transaction};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -70,13 +72,21 @@ impl PublishHook for Mqtt {
 
 impl CommitHook for Mqtt {
     fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn Job>]) -> Result<(), Error> {
-        if !self.has_targets.load(Ordering::Acquire) {
+        if !jobs.iter().any(|job| has_runs(&**job)) {
             return Ok(());
         }
         let (mut writes, mut batch) = (Vec::new(), Batch::new(Now::read()));
+        let unindexed = self.read_unindexed(transaction, &mut batch)?;
+        if !unindexed.has_targets() && !self.has_targets.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
         let mut collect = |run: &Accepted<'_>| {
             let mut targets = self.select(run.channel, true, |_, _| true, &mut batch);
-            targets.retain(|target| !self.is_own(run, target));
+            if !is_live_only(run.channel) {
+                unindexed.overlay(run.channel, &mut targets);
+            }
+            targets.retain(|target| self.may_receive(target) && !self.is_own(run, target));
             if !targets.is_empty() {
                 writes.push(Write::Enqueue(Run::new(run.channel, &messages(run), targets, None)));
             }
@@ -87,6 +97,21 @@ impl CommitHook for Mqtt {
 }
 
 impl Mqtt {
+    /// Reads the sessions that have changed since the index was refreshed. It takes no statement if there are none.
+    fn read_unindexed(&self, transaction: &mut dyn Transaction, batch: &mut Batch) -> Result<Index, Error> {
+        let (stored, indexed) = (transaction.sessions_version()?, self.index.read().version());
+        let mut unindexed = Index::default();
+        if stored == indexed {
+            return Ok(unindexed);
+        }
+        // The index may be ahead because it has just been refreshed, or because the database has lost commits.
+        for row in sessions::changed_after(transaction, indexed.min(stored))? {
+            let Some(key) = Key::parse(&row.identity.key) else { continue };
+            unindexed.put(key, Some(Arc::new(self.decode(key, row, batch))));
+        }
+        Ok(unindexed)
+    }
+
     /// Returns the subscriptions that get a channel's messages: the unshared ones if `plain`, and the member that has left
     /// last of each group that is not served by a connected one.
     fn select(
@@ -205,6 +230,13 @@ impl Mqtt {
             let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, batch.now);
         }
     }
+}
+
+/// Returns whether a job has added durable messages.
+fn has_runs(job: &dyn Job) -> bool {
+    let mut has_runs = false;
+    job.each_run(&mut |_| has_runs = true);
+    has_runs
 }
 
 /// Returns the messages of a run that sessions queue: those with QoS 1 or 2.

@@ -3,7 +3,7 @@
 use super::super::buffer::Write;
 use super::super::filter::{Filter, Parsed};
 use super::super::hold::Hold;
-use super::super::index::{filter_bytes, Stored, StoredRoute, SESSION_BYTES};
+use super::super::index::{filter_bytes, Index, Stored, StoredRoute, SESSION_BYTES};
 use super::super::message::format;
 use super::super::queue::Entry;
 use super::super::record::Key;
@@ -41,6 +41,7 @@ impl Mqtt {
             is_failing: false,
             is_stale: false,
             unconfirmed: Vec::new(),
+            changed: HashMap::new(),
             access_stamp: None,
             suspects: HashMap::new(),
             missing: HashMap::new(),
@@ -48,6 +49,53 @@ impl Mqtt {
         task.refresh().await?;
         rt::spawn(task.run());
         Ok(())
+    }
+
+    /// Routes messages to a session that another server has sent, until the index has caught up.
+    pub(super) fn receive_session(&self, row: sessions::Session, batch: &mut Batch) {
+        let Some(key) = Key::parse(&row.identity.key) else { return };
+        let session = Arc::new(self.decode(key, row, batch));
+        self.update_index(|index| index.push(session));
+    }
+
+    fn update_index<T>(&self, update: impl FnOnce(&mut Index) -> T) -> T {
+        let mut index = self.index.write();
+        let result = update(&mut index);
+        self.has_targets.store(index.has_targets(), Ordering::Release);
+        result
+    }
+
+    /// Decodes a session. It has no proxy.
+    pub(super) fn decode(&self, key: Key, row: sessions::Session, batch: &mut Batch) -> Stored {
+        let (server, identity) = (&self.server, row.identity);
+        let (mut routes, mut bytes) = (Vec::new(), SESSION_BYTES + identity.extra_bytes);
+        for filter in row.subscriptions.into_iter().map(Filter::from) {
+            batch.worked(2 * STORED);
+            bytes += filter_bytes(&filter.text);
+            let Ok(Parsed { group, pattern, parent }) = filter.parse() else { continue };
+            let route = |pattern| StoredRoute { filter: filter.clone(), pattern, group: group.clone() };
+            routes.extend([pattern].into_iter().chain(parent).map(route));
+        }
+
+        batch.worked(2 * STORED);
+        let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
+        let login: Arc<Login> = server.access.login(principal).into();
+        Stored {
+            key,
+            fence: row.fence,
+            version: row.version,
+            name: identity.name.into(),
+            login,
+            owner: Tenant::parse(&identity.owner).unwrap_or_default(),
+            bytes,
+            holder: identity.holder.map(Arc::from),
+            left_ms: row.left_ms,
+            expiry_s: identity.expiry_s,
+            routes,
+            proxy: None,
+            was_valid: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
+        }
     }
 }
 
@@ -61,6 +109,8 @@ struct Task {
     is_stale: bool,
     /// The clients whose subscriptions are committed, and not yet in every server's index.
     unconfirmed: Vec<PendingCommand>,
+    /// The sessions of these clients, each with its row once that is read.
+    changed: HashMap<Key, Option<sessions::Session>>,
     /// The state of the access rules when all principals were last checked.
     access_stamp: Option<u64>,
     /// The sessions whose principal this server has never seen valid, and since when.
@@ -86,15 +136,18 @@ impl Task {
             }
             self.commit_buffer(is_awaited).await;
 
+            let mut is_refreshed = false;
             if self.is_stale || is_awaited || refresh.is_some() {
                 self.is_stale = false;
-                let _ = self.refresh().await;
+                is_refreshed = self.refresh().await.is_ok();
             }
             if is_awaited && !self.is_failing {
                 // The refresh may have closed a connection whose successor waits for its queue.
                 self.commit_buffer(true).await;
             }
-            drop(waiters);
+            for waiter in waiters.into_iter().filter(|_| is_refreshed) {
+                let _ = waiter.send(());
+            }
             self.confirm_subscriptions();
 
             self.check_principals().await;
@@ -154,7 +207,10 @@ impl Task {
                         self.evict(key, fence.token, &mut batch);
                     } else if changes.iter().any(Change::is_cached) {
                         (is_news, self.is_stale) = (true, true);
-                        self.unconfirmed.extend(hold);
+                        if let Some(hold) = hold {
+                            self.unconfirmed.push(hold);
+                            self.changed.insert(key, None);
+                        }
                     }
                 }
             }
@@ -204,11 +260,22 @@ impl Task {
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
             let (mqtt, holds) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
+            let changed: Vec<_> = std::mem::take(&mut self.changed).into_values().flatten().collect();
             rt::spawn(async move {
-                mqtt.await_servers().await;
+                mqtt.await_servers(&changed).await;
                 drop(holds);
             });
         }
+    }
+
+    /// Closes the connections that wait for `SUBACK` or `UNSUBACK`, because no index has their change.
+    fn refuse_subscriptions(&mut self, refusal: &Refusal) {
+        let mut batch = Batch::new(Now::read());
+        self.changed.clear();
+        for hold in self.unconfirmed.drain(..) {
+            self.mqtt.server.hub.close(hold.client(), Farewell::Sent(refusal.clone()), &mut batch);
+        }
+        let _ = self.mqtt.runtime().writer.hand_over(batch);
     }
 
     /// Applies the changed sessions to the index, and loads what was queued for connected ones.
@@ -218,7 +285,7 @@ impl Task {
         let read = runtime.engine.store.query(Tenant::default().id, move |sql| {
             Ok((sessions::changes(sql, since)?, session_queue::backlogs(sql, &origin)?))
         });
-        let (changes, backlogs) = read.await?;
+        let (changes, backlogs) = read.await.inspect_err(|refusal| self.refuse_subscriptions(refusal))?;
 
         let mut batch = Batch::new(Now::read());
         let present: HashSet<_> =
@@ -234,6 +301,9 @@ impl Task {
         }
         for row in changes.rows {
             let Some(key) = Key::parse(&row.identity.key) else { continue };
+            if let Some(changed) = self.changed.get_mut(&key) {
+                *changed = Some(row.clone());
+            }
             if changes.is_snapshot || mqtt.stored(key).is_none_or(|known| known.version != row.version) {
                 let stored = self.decode(key, row, &mut batch);
                 self.apply(key, Some(stored), changes.cursor.version, &mut batch);
@@ -241,6 +311,7 @@ impl Task {
             }
         }
         self.cursor = changes.cursor;
+        mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
         for Backlog { key, overflow_token, .. } in &backlogs {
             let session = Key::parse(key).and_then(|key| mqtt.session(key));
             if let Some(session) =
@@ -270,54 +341,24 @@ impl Task {
         Ok(())
     }
 
+    /// Decodes a session for the index, with its proxy if it needs one.
     fn decode(&self, key: Key, row: sessions::Session, batch: &mut Batch) -> Arc<Stored> {
-        let (server, identity) = (&self.mqtt.server, row.identity);
-        let (mut routes, mut bytes) = (Vec::new(), SESSION_BYTES + identity.extra_bytes);
-        for filter in row.subscriptions.into_iter().map(Filter::from) {
-            batch.worked(2 * STORED);
-            bytes += filter_bytes(&filter.text);
-            let Ok(Parsed { group, pattern, parent }) = filter.parse() else { continue };
-            let route = |pattern| StoredRoute { filter: filter.clone(), pattern, group: group.clone() };
-            routes.extend([pattern].into_iter().chain(parent).map(route));
-        }
-
-        batch.worked(2 * STORED);
-        let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
-        let login: Arc<Login> = server.access.login(principal).into();
-        let needs_proxy = !self.mqtt.is_shared || routes.iter().any(|route| route.group.is_some());
-        let proxy = ClientName::parse(&identity.name).ok().filter(|_| needs_proxy).map(|name| {
-            let proxy = server.hub.clients.detached(name, format(Wire::default()), batch.now);
-            proxy.set_login(login.clone());
+        let mut stored = self.mqtt.decode(key, row, batch);
+        let needs_proxy = !self.mqtt.is_shared || stored.routes.iter().any(|route| route.group.is_some());
+        stored.proxy = ClientName::parse(&stored.name).ok().filter(|_| needs_proxy).map(|name| {
+            let proxy = self.mqtt.server.hub.clients.detached(name, format(Wire::default()), batch.now);
+            proxy.set_login(stored.login.clone());
             proxy
         });
-        Arc::new(Stored {
-            key,
-            fence: row.fence,
-            version: row.version,
-            name: identity.name.into(),
-            login,
-            owner: Tenant::parse(&identity.owner).unwrap_or_default(),
-            bytes,
-            holder: identity.holder.map(Arc::from),
-            left_ms: row.left_ms,
-            expiry_s: identity.expiry_s,
-            routes,
-            proxy,
-            // At the start, the access cache is newer than any session whose client has left.
-            was_valid: AtomicBool::new(self.access_stamp.is_none() && row.left_ms.is_some()),
-            has_warned: AtomicBool::new(false),
-        })
+        // At the start, the access cache is newer than any session whose client has left.
+        stored.was_valid = AtomicBool::new(self.access_stamp.is_none() && stored.left_ms.is_some());
+        Arc::new(stored)
     }
 
     /// Replaces a session in the index with its state at `version`, and closes a connection that has lost it.
     fn apply(&mut self, key: Key, new: Option<Arc<Stored>>, version: i64, batch: &mut Batch) {
         let mqtt = self.mqtt.clone();
-        let old = {
-            let mut index = mqtt.index.write();
-            let old = index.put(key, new.clone());
-            mqtt.has_targets.store(index.has_targets(), Ordering::Release);
-            old
-        };
+        let old = mqtt.update_index(|index| index.put(key, new.clone()));
         if let Some(new) = &new {
             mqtt.announce_interest(new, batch);
             self.check_principal(new, batch.now);
