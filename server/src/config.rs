@@ -14,7 +14,7 @@ mod tls;
 mod values;
 mod web;
 
-pub use cluster::{ClusterConfig, JoinAddr, Secret, DEFAULT_PEER_PORT};
+pub use cluster::{ClusterConfig, JoinAddr, Secret, DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
 pub use options::{command, example, CHECK_DATABASE, OPTIONS};
 pub use places::{find, Finding, PID_FILE};
 pub use sources::Source;

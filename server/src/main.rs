@@ -163,7 +163,12 @@ fn status(matches: &ArgMatches, around: &Surroundings, json: bool) -> anyhow::Re
 
 fn shutdown(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) -> anyhow::Result<u8> {
     let limit: Duration = *options.get_one("timeout").expect("the option has a default");
-    control::shutdown(&config::find(matches, around)?, limit, &mut io::stdout().lock())
+    control::shutdown(
+        &config::find(matches, around)?,
+        options.get_flag("all"),
+        limit,
+        &mut io::stdout().lock(),
+    )
 }
 
 /// Prints a manual page: the server's, or that of one of its commands.

@@ -14,6 +14,8 @@ use std::sync::{Arc, Mutex};
 /// A user who starts servers without options: with a home and a run folder of this test alone.
 struct User {
     dir: tempfile::TempDir,
+    /// The environment variable that leads to the run folder.
+    run_variable: &'static str,
 }
 
 /// A server that this user has started; killed when it is dropped.
@@ -25,7 +27,7 @@ struct Server {
 
 impl User {
     fn new() -> User {
-        User { dir: tempfile::tempdir().unwrap() }
+        User { dir: tempfile::tempdir().unwrap(), run_variable: "HUBBUB_RUN_DIR" }
     }
 
     fn hubbubd(&self, args: &[&str]) -> Command {
@@ -34,7 +36,7 @@ impl User {
         {
             command.env_remove(name);
         }
-        command.env("XDG_DATA_HOME", self.dir.path()).env("HUBBUB_RUN_DIR", self.dir.path().join("run"));
+        command.env("XDG_DATA_HOME", self.dir.path()).env(self.run_variable, self.dir.path().join("run"));
         command.args(args).current_dir(self.dir.path()).stdin(Stdio::null());
         command
     }
@@ -296,6 +298,31 @@ fn of_several_servers_all_are_told_and_only_a_named_one_is_ended() {
     assert_eq!(alpha.ended(), Some(0));
     let (code, text, _) = user.run(&["status"]);
     assert!(code == Some(0) && text.contains("beta") && !text.contains("alpha"), "{text}");
+}
+
+#[test]
+fn shutdown_names_the_rest_of_the_cluster_or_stops_all_of_it() {
+    // Only with the default run folder does a plain `shutdown` choose the first server.
+    let user = User { run_variable: "XDG_RUNTIME_DIR", ..User::new() };
+    std::fs::create_dir(user.dir.path().join("run")).unwrap();
+    let mut servers = [(); 3].map(|()| user.free(&[]));
+    let mut blue = user.free(&["--cluster", "blue", "--name", "other"]);
+    assert_eq!(user.run(&["shutdown", "--all", "--cluster", "red"]).0, Some(1));
+
+    let (code, text, _) = user.run(&["shutdown"]);
+    let rest = format!(": {}, {}; `shutdown --all`", servers[1].name(), servers[2].name());
+    assert!(code == Some(0) && text.contains(&rest), "{text}");
+    assert_eq!(servers[0].ended(), Some(0));
+    let (code, _, error) = user.run(&["shutdown", "--all"]);
+    assert!(code == Some(2) && error.contains("--cluster"), "{error}");
+
+    servers[0] = user.free(&[]);
+    assert_eq!(user.run(&["shutdown", "--all"]).0, Some(0));
+    assert_eq!(user.run(&["status", "--name", "other"]).0, Some(0));
+    assert_eq!(servers.each_mut().map(Server::ended), [Some(0); 3]);
+    assert_eq!(user.run(&["shutdown", "--all"]).0, Some(0));
+    assert_eq!(blue.ended(), Some(0));
+    assert_eq!(user.run(&["shutdown", "--all"]).0, Some(1));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// The default port for connections between servers. Protocol.
 pub const DEFAULT_PEER_PORT: u16 = 7412;
 /// The default cluster. Protocol.
-pub(super) const DEFAULT_CLUSTER: &str = "hubbub";
+pub const DEFAULT_CLUSTER: &str = "hubbub";
 /// The shortest secret: 16 random letters cannot be guessed. A guess at what people accept.
 const MIN_SECRET: usize = 16;
 /// The most secrets in a file. Each one is tried on every message that no other opens. A cluster needs a

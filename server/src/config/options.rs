@@ -243,8 +243,8 @@ pub fn command() -> Command {
             Command::new("backup")
                 .about("Copy the database to a new file, also while the hub runs")
                 .after_help(
-                    "To restore the copy, stop the hub, and put it into the data folder as hubbub.db; remove hubbub.db-wal \
-                     and hubbub.db-shm there.\n\n\
+                    "To restore the copy, run `hubbubd shutdown --all`, and put it into the data folder as hubbub.db; remove \
+                     hubbub.db-wal and hubbub.db-shm there.\n\n\
                      Example: hubbubd backup /backup/hubbub-$(date +%F).db\n\n\
                      Exit codes: 0 the copy is complete, 2 there is none.",
                 )
@@ -261,8 +261,8 @@ pub fn command() -> Command {
             Command::new("migrate")
                 .about("Merge the databases of stopped servers, or copy a hub to PostgreSQL or back")
                 .after_help(
-                    "Stop all servers first. Give it the --config, or the --cluster or --data-dir, of the hub. A password may \
-                     be in PGPASSWORD. Sources are kept, and an interrupted run can be repeated.\n\n\
+                    "Stop all servers first, with `hubbubd shutdown --all`. Give it the --config, or the --cluster or \
+                     --data-dir, of the hub. A password may be in PGPASSWORD. Sources are kept, and an interrupted run can be repeated.\n\n\
                      Examples:\n  \
                      hubbubd migrate\n  \
                      hubbubd migrate --data-dir /srv/alpha /srv/beta /srv/gamma\n  \
@@ -300,15 +300,20 @@ pub fn command() -> Command {
         )
         .subcommand(
             Command::new("shutdown")
-                .about("Stop the running hub and wait until it has ended; if several are running, choose one with --name")
-                .after_help("Exit codes: 0 stopped, 1 none was running, 2 wrong usage, 4 still running.")
+                .about("Stop a running server and wait until it has ended")
+                .after_help(
+                    "Without options, it stops the server in the default data folder, or else the only one that runs. Choose \
+                     another with --name.\n\n\
+                     Exit codes: 0 stopped, 1 none was running, 2 wrong usage, 4 still running.",
+                )
+                .arg(flag("all", "Stop all servers of its cluster on this machine"))
                 .arg(
                     Arg::new("timeout")
                         .long("timeout")
                         .value_name("DURATION")
                         .value_parser(|text: &str| super::values::duration_text(text))
                         .default_value("15s")
-                        .help("How long to wait until it has ended"),
+                        .help("How long to wait until a server has ended"),
                 )
                 .args(args(|option| option.finds)),
         )

@@ -67,11 +67,7 @@ pub fn database_dir(wanted: &Finding) -> anyhow::Result<PathBuf> {
         Target::Several(running) => bail!(which(&running, wanted)),
         Target::PidFile(pid_file) => std::path::absolute(pid_file)?,
     };
-    let running = match RunDir::look(&wanted.run_dir.value) {
-        Ok(Some(run_dir)) => run_dir.running()?,
-        Err(error) if !wanted.is_exact => return Err(error.into()),
-        _ => Vec::new(),
-    };
+    let running = running(wanted)?;
     Ok(match (running.iter().find(|run| run.pid_file == pid_file), &wanted.database_dir) {
         (Some(run), _) if run.serving.database == Some(StoreConfig::Memory.to_string()) => bail!(IN_MEMORY),
         (Some(run), _) => directory(run),
@@ -83,6 +79,15 @@ pub fn database_dir(wanted: &Finding) -> anyhow::Result<PathBuf> {
             shared.clone()
         }
         _ => wanted.data_dir.clone(),
+    })
+}
+
+/// Returns all servers in the run folder. An unreadable one is no error if the options name a pid file or data folder.
+pub fn running(wanted: &Finding) -> anyhow::Result<Vec<RunFile>> {
+    Ok(match RunDir::look(&wanted.run_dir.value) {
+        Ok(Some(run_dir)) => run_dir.running()?,
+        Err(error) if !wanted.is_exact => return Err(error.into()),
+        _ => Vec::new(),
     })
 }
 

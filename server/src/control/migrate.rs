@@ -139,14 +139,14 @@ fn open_postgres(wanted: &Finding, store: &Address) -> anyhow::Result<Postgres> 
     let name = wanted.name.as_deref().unwrap_or("hubbubd-migrate");
     let database = Postgres::open(store.clone(), name).with_context(|| format!("cannot open {store}"))?;
     if let Some(peer) = peers::list(&mut *database.reader()?)?.first() {
-        bail!("the server {} uses {store}; stop it first with `hubbubd shutdown`", peer.name);
+        bail!("the server {} uses {store}; stop it first with `hubbubd shutdown --all`", peer.name);
     }
     Ok(database)
 }
 
 fn explain(error: hubbub_store::Error) -> anyhow::Error {
     match error.kind {
-        Kind::InUse => anyhow::anyhow!("{error}; stop it first with `hubbubd shutdown`"),
+        Kind::InUse => anyhow::anyhow!("{error}; stop it first with `hubbubd shutdown --all`"),
         _ => error.into(),
     }
 }

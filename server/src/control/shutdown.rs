@@ -2,8 +2,9 @@
 
 use super::find::{self, which, Target};
 use super::pid_file::{self, Found, Holder};
-use crate::config::Finding;
+use crate::config::{Finding, DEFAULT_CLUSTER};
 use anyhow::{bail, Context};
+use hubbub_shared::run::RunFile;
 use rustix::process::{geteuid, kill_process, Pid, Signal};
 use std::fs;
 use std::io::{IsTerminal, Write};
@@ -20,13 +21,61 @@ const STILL_THERE: u8 = 4;
 /// How often to update the progress line on a terminal.
 const PROGRESS: Duration = Duration::from_millis(250);
 
-/// Stops the hub that matches the options, waits for its end, and returns the exit code. If several match,
-/// stops none of them.
-pub fn shutdown(wanted: &Finding, limit: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
-    match find::find(wanted)? {
-        Target::PidFile(pid_file) => shutdown_by(&pid_file, limit, out),
-        Target::Several(running) => bail!(which(&running, wanted)),
+/// Stops the server that matches the options, or with `all` every server of its cluster on this machine, one after the
+/// other. Waits up to `limit` for each, and returns the exit code.
+///
+/// # Errors
+/// Stops nothing if several servers match, or with `all`, several clusters.
+pub fn shutdown(wanted: &Finding, all: bool, limit: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
+    let running = find::running(wanted)?;
+    let pid_file = match find::find(wanted)? {
+        Target::PidFile(pid_file) => pid_file,
+        Target::Several(found) if !all => bail!(which(&found, wanted)),
+        Target::Several(found) if found.iter().all(|run| is_in(run, &found[0].cluster)) => {
+            found[0].pid_file.clone()
+        }
+        Target::Several(_) => bail!("servers of several clusters are running; choose one with --cluster"),
+    };
+    let absolute = std::path::absolute(&pid_file)?;
+    let found = running.iter().find(|run| run.pid_file == absolute);
+    if let (Some(run), Some(cluster), false) = (found, &wanted.cluster, wanted.is_exact) {
+        // The default pid file belongs to the first server of any cluster.
+        if !is_in(run, cluster) {
+            writeln!(out, "no server of the cluster {cluster} is running")?;
+            return Ok(NONE_RAN);
+        }
     }
+
+    let mut code = shutdown_by(&pid_file, limit, out)?;
+    let cluster = match found {
+        Some(run) => &run.cluster,
+        // The named server has already stopped, but others of its cluster may still use its database.
+        None if all && code == NONE_RAN => wanted.cluster.as_deref().unwrap_or(DEFAULT_CLUSTER),
+        None => return Ok(code),
+    };
+    let others = running.iter().filter(|run| is_in(run, cluster) && run.pid_file != absolute);
+    if all {
+        for run in others {
+            let stopped = shutdown_by(&run.pid_file, limit, out)?;
+            if code == NONE_RAN || stopped == STILL_THERE {
+                code = stopped;
+            }
+        }
+    } else {
+        let names: Vec<_> = others.map(|run| run.serving.name.as_str()).collect();
+        if !names.is_empty() {
+            writeln!(
+                out,
+                "still running in the cluster {cluster}: {}; `shutdown --all` stops them",
+                names.join(", ")
+            )?;
+        }
+    }
+    Ok(code)
+}
+
+fn is_in(run: &RunFile, cluster: &str) -> bool {
+    run.cluster.eq_ignore_ascii_case(cluster)
 }
 
 /// Sends SIGTERM to the hub behind a pid file and waits for its end.
