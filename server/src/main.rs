@@ -142,13 +142,13 @@ fn migrate(matches: &ArgMatches, around: &Surroundings, options: &ArgMatches) ->
         let address = options.get_one::<String>(way).map(|url| url.parse());
         address.transpose().map_err(|why| anyhow::anyhow!("--{way}: {why}"))
     };
+    let directories: Vec<PathBuf> = options.get_many("directory").into_iter().flatten().cloned().collect();
     if let Some(store) = address("from")? {
-        return control::migrate_from(&wanted, &store, out).map(|()| 0);
+        return control::migrate_from(&wanted, &store, &directories, out).map(|()| 0);
     }
 
     let store = address("to")?;
-    let sources: Vec<PathBuf> = options.get_many("directory").into_iter().flatten().cloned().collect();
-    let home = control::merge(&wanted, &sources, out)?;
+    let home = control::merge(&wanted, &directories, out)?;
     store.map_or(Ok(()), |store| control::migrate_to(&wanted, &home, &store, out)).map(|()| 0)
 }
 

@@ -274,14 +274,17 @@ pub fn command() -> Command {
                         .value_name("DIRECTORY")
                         .num_args(0..)
                         .value_parser(clap::value_parser!(std::path::PathBuf))
-                        .help("Data directories of an earlier version to merge [default: this user's default ones]"),
+                        .help(
+                            "Data directories of an earlier version to merge, or with --from, those of the other servers \
+                             [default: this user's default ones]",
+                        ),
                 )
                 .arg(Arg::new("to").long("to").value_name("URL").help("Then copy hubbub.db to this empty database"))
                 .arg(
                     Arg::new("from")
                         .long("from")
                         .value_name("URL")
-                        .conflicts_with_all(["to", "directory"])
+                        .conflicts_with("to")
                         .help("Create a new hubbub.db from this database"),
                 )
                 .args(args(|option| ["name", "cluster", "data-dir"].contains(&option.name))),

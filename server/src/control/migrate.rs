@@ -84,9 +84,19 @@ pub fn migrate_to(
     Ok(())
 }
 
-/// Copies a PostgreSQL database to a new file, and moves an existing one aside.
-pub fn migrate_from(wanted: &Finding, store: &Address, out: &mut impl Write) -> anyhow::Result<()> {
+/// Copies a PostgreSQL database to a new file, and moves an existing one aside. Points the data directories of the other
+/// servers to that file: the default ones, and `directories`.
+///
+/// # Errors
+/// Refuses to replace a file that the same hub has gone back to, because that is newer than the database.
+pub fn migrate_from(
+    wanted: &Finding,
+    store: &Address,
+    directories: &[PathBuf],
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
     let home = target(wanted)?;
+    let others = other_directories(wanted, &home, store, directories)?;
     let (path, new) = (home.join(SQLITE_FILE), home.join("hubbub.db.migrating"));
     let old = path.exists().then(|| open(&home)).transpose()?;
     let mut shared = open_postgres(wanted, store)?;
@@ -94,6 +104,14 @@ pub fn migrate_from(wanted: &Finding, store: &Address, out: &mut impl Write) -> 
     shared.reader()?.channels(&mut |_| channels += 1)?;
     if channels == 0 {
         bail!("no hub has kept anything in {store}: is this the right database?");
+    }
+    if old.as_ref().is_some_and(|old| old.origin() == shared.origin()) && has_own_database(&home)? {
+        let file = path.display();
+        if others.is_empty() {
+            bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* away");
+        }
+        writeln!(out, "copied nothing: this hub already uses {file}")?;
+        return link(&others, &home, out);
     }
     if !shared.watch()?.incoming(1)?.is_empty() {
         bail!("messages of hubbub_publish wait in {store}: stop the applications, and run a server until hubbub.incoming is empty");
@@ -116,13 +134,59 @@ pub fn migrate_from(wanted: &Finding, store: &Address, out: &mut impl Write) -> 
     fs::remove_dir_all(&new).and_then(|()| File::open(&home)?.sync_all()).with_context(cannot)?;
 
     Marker::new(&home).set_location(&Location::Own).with_context(cannot)?;
-    if wanted.data_dir != home && wanted.data_dir.exists() {
-        Marker::new(&wanted.data_dir)
-            .set_location(&Location::Shared(home.canonicalize()?))
-            .with_context(cannot)?;
+    writeln!(out, "{copied} to {}", path.display())?;
+    link(&others, &home, out)
+}
+
+/// Returns the data directories besides `home` that belong to the PostgreSQL database.
+fn other_directories(
+    wanted: &Finding,
+    home: &Path,
+    store: &Address,
+    named: &[PathBuf],
+) -> anyhow::Result<Vec<PathBuf>> {
+    if let Some(missing) = named.iter().find(|directory| !Marker::new(directory).path().exists()) {
+        bail!("{} is not the data directory of a server", missing.display());
     }
-    writeln!(out, "{copied} to {}\nstart the server without --store", path.display())?;
-    Ok(())
+    let mut found = Vec::new();
+    for directory in named.iter().chain([&wanted.data_dir]) {
+        if let Some(Location::Postgres(_)) = Marker::new(directory).location()? {
+            found.push(directory.canonicalize()?);
+        }
+    }
+
+    // Default directories may belong to any cluster, so their address must match. The servers may spell it differently.
+    let addresses = [Some(Location::Postgres(store.to_string())), Marker::new(home).location()?];
+    let base = if wanted.name.is_some() { wanted.data_dir.parent() } else { Some(&*wanted.data_dir) };
+    if let Some(base) = base.filter(|base| wanted.database_dir.is_some() && base.exists()) {
+        for entry in fs::read_dir(base)? {
+            let entry = entry?;
+            // Those with `@` have the files of clusters.
+            if entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with(['@', '.']) {
+                let location = Marker::new(&entry.path()).location()?;
+                if matches!(location, Some(Location::Postgres(_))) && addresses.contains(&location) {
+                    found.push(entry.path().canonicalize()?);
+                }
+            }
+        }
+    }
+
+    let home = home.canonicalize().ok();
+    found.retain(|directory| Some(directory) != home.as_ref());
+    found.sort();
+    found.dedup();
+    Ok(found)
+}
+
+/// Records in data directories that they use the file in `home`.
+fn link(directories: &[PathBuf], home: &Path, out: &mut impl Write) -> anyhow::Result<()> {
+    for directory in directories {
+        Marker::new(directory)
+            .set_location(&Location::Shared(home.canonicalize()?))
+            .with_context(|| format!("cannot write in {}", directory.display()))?;
+        writeln!(out, "{} now uses that file", directory.display())?;
+    }
+    Ok(writeln!(out, "start the servers without --store")?)
 }
 
 /// Returns the directory of the SQLite file that a server with these options uses.

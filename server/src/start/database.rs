@@ -122,7 +122,7 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
     if let (Some(Location::Postgres(address)), None) = (&location, config.store.postgres()) {
         bail!(
             "the data of this server is in {address}: start it with --store, or copy the data back with `hubbubd migrate \
-             --from`. To start without that data and its accounts, delete {}",
+             --from`, naming the data directories of all servers. To start without that data and its accounts, delete {}",
             marker.path().display()
         );
     }

@@ -1,8 +1,13 @@
 //! `hubbubd migrate`: from a file to PostgreSQL, and back.
 
-use crate::{insist, on, subscriber};
+use crate::{history, insist, on, subscriber};
 use hubbub_tests::{binaries, hub, hubbub, postgres, Encoding, Finished, Hub, Program};
+use std::path::Path;
 use std::process::Command;
+
+/// Has a row once PostgreSQL has noticed the end of all servers.
+const ALL_DISCONNECTED: &str =
+    "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))";
 
 pub fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
     let mut command = Command::new(binaries::hubbubd());
@@ -84,10 +89,7 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     let before = contents(&hub);
     stop(beta);
     stop(hub);
-    server.wait_for(
-        &url,
-        "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))",
-    );
+    server.wait_for(&url, ALL_DISCONNECTED);
     assert!(migrate("--from").ok().contains("the old file is now"));
 
     assert!(!hubbubd(["check", "--database", "--data-dir", path]).ok().contains("odd "));
@@ -97,4 +99,36 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
     assert_eq!(subscriber(&hub, reports).event().get("data"), "of beta");
     hub.client(Encoding::Json).ask(&login).ok();
+}
+
+#[test]
+fn all_servers_of_a_machine_follow_the_move_back() {
+    let Some(server) = postgres::shared() else { return };
+    let (url, home) = (server.database(), tempfile::tempdir().unwrap());
+    let (run_dir, elsewhere) = (home.path().join("run"), home.path().join("elsewhere"));
+    let unnamed = || hub::builder().default_data_dir(home.path()).run_dir(&run_dir);
+    let explicit = || hub::builder().name("explicit").data_dir(&elsewhere).run_dir(&run_dir);
+    let migrate = |directory: Option<&Path>| {
+        let mut command = Command::new(binaries::hubbubd());
+        command.env("XDG_DATA_HOME", home.path()).args(["migrate", "--from", &url]).args(directory);
+        Program::start(command).finish()
+    };
+
+    let hubs = [unnamed(), unnamed(), explicit()].map(|hub| on(&url, hub).start());
+    assert_eq!(insist(&mut hubs[1].client(Encoding::Json), "there"), 1);
+    hubs.into_iter().for_each(stop);
+    server.wait_for(&url, ALL_DISCONNECTED);
+    migrate(None).ok();
+
+    let hubs = [unnamed(), unnamed()].map(hub::Builder::start);
+    assert_eq!(insist(&mut hubs[1].client(Encoding::Json), "back"), 2);
+    assert!(explicit().try_start().err().unwrap().contains("naming the data directories"));
+    hubs.into_iter().for_each(stop);
+
+    // Neither replaces the file with the stale database.
+    server.wait_for(&url, ALL_DISCONNECTED);
+    assert!(migrate(None).failed(2).contains("may be newer"));
+    server.wait_for(&url, ALL_DISCONNECTED);
+    assert!(migrate(Some(&elsewhere)).ok().contains("copied nothing"));
+    assert_eq!(history(&explicit().start(), "logs.shop"), ["there", "back"]);
 }
