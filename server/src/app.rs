@@ -200,11 +200,15 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     // Nothing changes any more.
     rt::before(Instant::now() + LEAVING, protocols.flush()).await;
     registry::unregister(&store, server.cluster.id);
-    rt::unblock(move || store.close()).await;
+    let saved = rt::unblock(move || store.close()).await.context("not everything could be saved");
     drop((ready_file, held));
     if let Some(failure) = failure {
+        if let Err(error) = saved {
+            log::error!("{error:#}");
+        }
         return Err(failure);
     }
+    saved?;
     log::info!(
         seconds = server.cluster.uptime_s(Now::read()), clients_total = hub.counters.clients_total.get(),
         messages_in = hub.counters.messages_in.get(), messages_out = hub.counters.messages_out.get();

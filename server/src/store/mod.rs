@@ -131,7 +131,7 @@ pub struct Store {
     reads: async_channel::Sender<()>,
     next_read: AtomicU64,
     results: async_channel::Receiver<Vec<Then>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<JoinHandle<Result<(), Error>>>>,
 }
 
 /// The state that the two threads share with others.
@@ -189,8 +189,9 @@ impl Store {
                 reader.set_expiry(saver::expiry(&reading_hub));
                 let _ = results.send_blocking(vec![read(&mut *reader)]);
             }
+            Ok(())
         };
-        let thread = |name: &str, work: Box<dyn FnOnce() + Send>| {
+        let thread = |name: &str, work: Box<dyn FnOnce() -> Result<(), Error> + Send>| {
             thread::Builder::new()
                 .name(name.to_owned())
                 .spawn(work)
@@ -279,15 +280,18 @@ impl Store {
     }
 
     /// Saves everything, and waits for that. Blocks.
-    pub fn close(&self) {
+    ///
+    /// # Errors
+    /// Fails if changes are lost, because the database refused them or a thread has panicked.
+    pub fn close(&self) -> Result<(), Error> {
         self.shared.queue.lock().is_closing = true;
         self.shared.more.notify_one();
         self.reads.close();
-        for thread in self.threads.lock().drain(..) {
-            if thread.join().is_err() {
-                log::error!("a thread of the database has panicked");
-            }
-        }
+        let panicked = || Error::new(Kind::Other, "a thread of the database has panicked");
+        let join = |thread: JoinHandle<_>| thread.join().unwrap_or_else(|_| Err(panicked()));
+        let results: Vec<_> = self.threads.lock().drain(..).map(join).collect();
+        // A database in memory ends with the process anyway.
+        results.into_iter().filter(|_| !self.is_in_memory).collect()
     }
 }
 
@@ -302,7 +306,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self) {
+    fn run(mut self) -> Result<(), Error> {
         let mut next = NextSave { at: Instant::now(), on_change: None };
         loop {
             let (jobs, is_closing) = self.next_jobs(&mut next);

@@ -167,17 +167,15 @@ impl Saver {
         }
     }
 
-    /// Saves everything, because the server stops.
-    pub fn save_all(&mut self) {
+    /// Saves everything, because the server stops. After an error, the remaining changes are lost.
+    pub fn save_all(&mut self) -> Result<(), Error> {
         while self.hub.channels.history.changed() > 0 {
-            if let Err(error) = self.save_until(Instant::now() + Duration::from_secs(60)) {
-                log::error!("not everything could be saved: {error}");
-                return;
-            }
+            self.save_until(Instant::now() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {
             log::warn!("{error}; what is in hubbub.db-wal belongs to the database");
         }
+        Ok(())
     }
 
     /// Saves the channels that have changed until now. Returns whether these are all.
@@ -377,12 +375,12 @@ mod tests {
         for n in 0..9 {
             let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
             hub.channels.history.note_changed(&channel);
-            saver.save_all();
+            saver.save_all().unwrap();
             channel.retire(true, &Default::default());
             hub.channels.history.note_changed(&channel);
             // This removes a retired channel.
             hub.channels.set_metadata(&channel.name, Metadata::default(), 0, Now::read());
-            saver.save_all();
+            saver.save_all().unwrap();
         }
 
         let mut names = Vec::new();

@@ -145,3 +145,15 @@ fn a_hub_that_hangs_in_a_transaction_lets_go_of_its_channel() {
     let message = std::iter::repeat_with(|| eve.event()).find(|event| event.get("event") != "notice");
     assert_eq!(message.unwrap().get("data"), "paid");
 }
+
+#[test]
+fn a_stop_that_cannot_save_exits_with_an_error() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let mut hub = on(&url, hub::builder()).start();
+    server.sql(&url, "ALTER TABLE hubbub.message ADD CHECK (payload NOT LIKE '%unsaved%')");
+    hub.client(Encoding::Json).ask("publish chat unsaved").ok();
+    hub.terminate();
+    assert_eq!(hub.wait_end().code(), Some(1));
+    assert!(hub.log().contains("not everything could be saved"));
+}
