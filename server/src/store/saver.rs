@@ -132,7 +132,10 @@ impl Saver {
     fn sync(&mut self) {
         if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
             let synced = self.database.sync();
-            self.note(&synced);
+            // Success proves nothing: for PostgreSQL, this needs no connection.
+            if synced.is_err() {
+                self.note(&synced);
+            }
         }
     }
 
@@ -275,7 +278,7 @@ impl Saver {
             Some(problem) => log::error!(
                 "{problem}; messages of kept channels are refused, others are only in memory until it works again"
             ),
-            None => log::info!("it works again; everything is saved"),
+            None => log::info!("the database works again"),
         }
         let announce: Then = Box::new(move |hub, batch| {
             let problem = problem.as_deref();
