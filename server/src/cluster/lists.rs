@@ -374,10 +374,12 @@ pub fn page(here: Page, from: Answers<'_>) -> (Page, bool) {
     (Page::join(pages), has_failed)
 }
 
-/// The same, or a refusal if a disk could not be read.
+/// The same, or a refusal if the database could not be read.
 pub fn whole_page(here: Page, from: Answers<'_>) -> Result<Page, Refusal> {
     match page(here, from) {
-        (_, true) => Err(Refusal::new(Code::Storage, "a server cannot read from its disk; try again later")),
+        (_, true) => {
+            Err(Refusal::new(Code::Storage, "the database cannot be read right now; try again later"))
+        }
         (page, false) => Ok(page),
     }
 }

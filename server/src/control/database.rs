@@ -23,7 +23,7 @@ pub fn check_database(
     json: bool,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let folder = with_file(wanted, store)?;
+    let folder = with_file(wanted, store, "check it with pg_amcheck")?;
     let report = hubbub_store::check(&folder)?;
     if json {
         let Report { channels, messages, bytes, damage, oddities, .. } = &report;
@@ -62,7 +62,7 @@ fn print(folder: &Path, report: &Report, out: &mut impl Write) -> io::Result<()>
 
 /// Writes a consistent copy of the database to a new file.
 pub fn backup(wanted: &Finding, store: &StoreConfig, to: &Path, out: &mut impl Write) -> anyhow::Result<u8> {
-    let folder = with_file(wanted, store)?;
+    let folder = with_file(wanted, store, "copy it with pg_dump")?;
     SqliteReader::open(&folder)?.backup(to)?;
     let bytes = std::fs::metadata(to).with_context(|| format!("cannot read {}", to.display()))?.len();
     writeln!(out, "copied the database of {} to {} ({bytes} bytes)", folder.display(), to.display())?;
@@ -73,7 +73,7 @@ pub fn backup(wanted: &Finding, store: &StoreConfig, to: &Path, out: &mut impl W
 pub fn rotate_secret(wanted: &Finding, store: &StoreConfig, out: &mut impl Write) -> anyhow::Result<u8> {
     let mut database: Box<dyn Database> = match store.postgres() {
         Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
-        None => Box::new(Sqlite::open_existing(&with_file(wanted, store)?)?),
+        None => Box::new(Sqlite::open_existing(&with_file(wanted, store, "give that as --store")?)?),
     };
     let mut secret = [0_u8; 32];
     getrandom::fill(&mut secret).map_err(anyhow::Error::msg)?;
@@ -86,17 +86,14 @@ pub fn rotate_secret(wanted: &Finding, store: &StoreConfig, out: &mut impl Write
     Ok(GOOD)
 }
 
-/// Returns the directory of the SQLite file that the options select.
-fn with_file(wanted: &Finding, store: &StoreConfig) -> anyhow::Result<PathBuf> {
+/// Returns the directory of the SQLite file that the options select. `advice` ends the error if they select PostgreSQL.
+fn with_file(wanted: &Finding, store: &StoreConfig, advice: &str) -> anyhow::Result<PathBuf> {
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY);
     }
     let folder = crate::data_dir::resolve(&database_dir(wanted)?)?;
     if let Some(Location::Postgres(store)) = Marker::new(&folder).location()? {
-        bail!(
-            "this server keeps its data in {store}: copy that with pg_dump, check it with pg_amcheck, and give \
-             rotate-secret the --store option"
-        );
+        bail!("this server keeps its data in {store}: {advice}");
     }
     if !has_own_database(&folder)? {
         bail!(

@@ -232,8 +232,11 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
         let _ = writeln!(io::stderr());
     }
 
-    let Copied { channels, messages, tables } =
-        copied.context("the copy is not complete, and may be repeated")?;
+    let Copied { channels, messages, tables } = match copied {
+        // Nothing was copied, for example because the target is not empty.
+        Err(error) if shown.is_none() && error.kind == Kind::Other => return Err(error.into()),
+        copied => copied.context("the copy is not complete, and may be repeated")?,
+    };
     let rows = |name| tables.iter().find(|(table, _)| *table == name).map_or(0, |(_, rows)| *rows);
     Ok(format!(
         "copied messages ({messages}), channels ({channels}), schedules ({}), other jobs ({}), accounts ({}) and attachments ({})",

@@ -46,10 +46,16 @@ pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let channel = channel_str(&call.command.required("channel")?)?.to_owned();
     let said = format!("deleted the retained message of {channel}");
+    let unknown =
+        Refusal::bad_argument(format!("no retained message of {channel} is stored; retained lists them"));
     let deleted = store(call.server)?.transact(move |sql| retained::delete(sql, &channel));
     later(call.asker(), deleted, move |asker, deleted| {
-        deleted?;
+        let existed = deleted?;
+        // Even if none was stored, a server may have buffered one.
         asker.server.cluster.peers.hints.announce(Hint::Retained);
+        if !existed {
+            return Err(unknown);
+        }
         done(said)
     })
 }

@@ -79,7 +79,8 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
     let hub = on(&url, alpha()).start();
     assert!(!hub.log().contains("hubbubd migrate"));
     assert!(contents(&hub) == before, "something has changed on the way there");
-    assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_dump"));
+    assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_amcheck"));
+    assert!(hubbubd(["backup", "copy.db", "--data-dir", path]).failed(2).contains("pg_dump"));
     let beta = on(&url, hub::builder().name("beta")).start();
     assert_eq!(insist(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
     assert_eq!(insist(&mut beta.client(Encoding::Json), "of beta"), 5_102);

@@ -81,8 +81,10 @@ fn every_verb_and_alias_is_understood(encoding: Encoding) {
                     admin.ask("account delete root").ok();
                 }
                 "password" => assert_eq!(bob.ask("password something else").code(), "not-allowed"),
-                "discard" => assert_eq!(hub.operator().ask("discard 1").code(), "bad-argument"),
-                "retained" | "unretain" | "sessions" => {
+                "discard" | "unretain" => {
+                    assert_eq!(hub.operator().ask(&format!("{word} 1")).code(), "bad-argument")
+                }
+                "retained" | "sessions" => {
                     hub.operator().ask(&format!("{word} ops")).ok();
                 }
                 "import" => assert_eq!(bob.ask(word).code(), "bad-argument"),
