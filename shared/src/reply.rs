@@ -245,7 +245,7 @@ pub struct ChannelInfo {
     pub topic: String,
     /// Clients that receive its messages, including those subscribed by wildcard.
     pub subscribers: u64,
-    /// Messages published since the server started.
+    /// Messages that the running servers have accepted since its creation. At least the stored ones, if it is durable.
     pub messages: u64,
     /// When it was created, UTC with milliseconds.
     pub created_at: String,

@@ -416,46 +416,58 @@ pub fn gather<L: Merge + Default>(
 ) -> Result<Outcome> {
     let mut here = here(View::new(&call.server.access, call.caller.login.clone()));
     in_parts(call, move |asker| {
-        let mut list = here(&asker.server.hub, &asker.server.services, asker.batch)?;
+        let list = here(&asker.server.hub, &asker.server.services, asker.batch)?;
         let to = if is_about_all { asker.server.cluster.everyone() } else { Asked::default() };
         let to = Asked { look_up: look_up.take(), ..to };
-        let (limit, channel) = (question.limit(), question.channel().map(str::to_owned));
-        let client = asker.caller.client.clone();
-        let view = View::new(&asker.server.access, asker.caller.login.clone());
-        let question = question.clone().filtered(&view);
-        Some(ask(asker, &question, to, move |mut from| {
-            let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
-            let unread = refusals.find(|refusal| refusal.code == Code::Storage);
-            if let Some(refusal) = unread.filter(|_| from.hub.channels.tail.origin().is_some()) {
-                // Only the shared database has the messages of a durable channel.
-                let found = channel.as_ref().and_then(|name| from.hub.channels.find(name));
-                if found.is_none_or(|channel| channel.is_durable()) {
-                    return Err(refusal.clone());
-                }
+        Some(gather_with(asker, question.clone(), list, to, |_| {}))
+    })
+}
+
+/// Like [`gather`], when this server's list is complete. `adjust` receives the merged list.
+pub(super) fn gather_with<L: Merge + Default>(
+    asker: Asker<'_>,
+    question: Question,
+    mut list: Option<L>,
+    to: Asked,
+    adjust: impl FnOnce(&mut L) + Send + 'static,
+) -> Result<Outcome> {
+    let (limit, channel) = (question.limit(), question.channel().map(str::to_owned));
+    let client = asker.caller.client.clone();
+    let view = View::new(&asker.server.access, asker.caller.login.clone());
+    let question = question.filtered(&view);
+    ask(asker, &question, to, move |mut from| {
+        let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
+        let unread = refusals.find(|refusal| refusal.code == Code::Storage);
+        if let Some(refusal) = unread.filter(|_| from.hub.channels.tail.origin().is_some()) {
+            // Only the shared database has the messages of a durable channel.
+            let found = channel.as_ref().and_then(|name| from.hub.channels.find(name));
+            if found.is_none_or(|channel| channel.is_durable()) {
+                return Err(refusal.clone());
+            }
+            from.missing.push(from.hub.name.clone());
+        }
+        for answer in from.answers.iter().flatten() {
+            if let Err(error) = lists::merge(&mut list, answer) {
+                log::warn!("cannot decode a part of a list: {error}");
                 from.missing.push(from.hub.name.clone());
             }
-            for answer in from.answers.iter().flatten() {
-                if let Err(error) = lists::merge(&mut list, answer) {
-                    log::warn!("cannot decode a part of a list: {error}");
-                    from.missing.push(from.hub.name.clone());
-                }
+        }
+        // This server's ACLs are authoritative: those of another server may lag behind.
+        if let Some(list) = &mut list {
+            // Whoever may read a channel may know who else does.
+            let is_shared = |about| about == About::Person && channel.is_some();
+            list.retain(&|about, name| is_shared(about) || view.shows(about, name));
+        }
+        match (list, channel) {
+            (None, Some(channel)) if from.missing.is_empty() => Err(no_such_channel(&channel)),
+            (list, _) => {
+                let mut list = list.unwrap_or_default();
+                adjust(&mut list);
+                let room = client.map_or(usize::MAX, |client| client.outbox.room());
+                list.finish(limit, room, from.missing);
+                Ok(list.reply())
             }
-            // This server's ACLs are authoritative: those of another server may lag behind.
-            if let Some(list) = &mut list {
-                // Whoever may read a channel may know who else does.
-                let is_shared = |about| about == About::Person && channel.is_some();
-                list.retain(&|about, name| is_shared(about) || view.shows(about, name));
-            }
-            match (list, channel) {
-                (None, Some(channel)) if from.missing.is_empty() => Err(no_such_channel(&channel)),
-                (list, _) => {
-                    let mut list = list.unwrap_or_default();
-                    let room = client.map_or(usize::MAX, |client| client.outbox.room());
-                    list.finish(limit, room, from.missing);
-                    Ok(list.reply())
-                }
-            }
-        }))
+        }
     })
 }
 

@@ -1,7 +1,7 @@
 //! Kept channels: what was acknowledged is on disk, whatever happens to the server.
 
 use hubbub_tests::transcript::play;
-use hubbub_tests::{on_every_store, wait, Disk, Encoding, Hub, Program};
+use hubbub_tests::{on_every_store, wait, Cluster, Disk, Encoding, Hub, Program};
 use serde_json::{json, Value};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -21,6 +21,7 @@ on_every_store!(
     a_publisher_notices_that_a_channel_is_kept_now,
     rules_have_old_messages_deleted,
     a_key_is_known_after_a_crash,
+    the_count_of_messages_includes_those_of_a_killed_server,
     pipelined_lines_are_retried_in_order_and_stored_once,
     a_failed_publish_fences_the_pipeline_until_it_resumes,
     no_acknowledged_message_is_lost_however_often_the_server_is_killed,
@@ -28,6 +29,22 @@ on_every_store!(
 
 fn start(disk: &Disk) -> Hub {
     disk.hub().args(["--keep", "audit.>=forever"]).start()
+}
+
+fn the_count_of_messages_includes_those_of_a_killed_server(disk: &Disk) {
+    let store = disk.store_args();
+    let mut cluster = Cluster::with(2, move |_, builder| builder.args(store.clone()));
+    cluster.wait_joined();
+    cluster.hub(0).operator().ask("create alerts keep=forever").ok();
+    for at in [0, 1, 1] {
+        cluster.hub(at).operator().ask("publish alerts hello").ok();
+    }
+
+    cluster.kill(1);
+    let mut operator = cluster.hub(0).operator();
+    wait::until("the count", || {
+        (operator.ask("channels alerts").json()["channels"][0]["messages"] == 3).then_some(())
+    });
 }
 
 fn a_message_is_on_disk_before_it_is_acknowledged_and_delivered(disk: &Disk) {

@@ -5,6 +5,7 @@
 
 use super::{attachment, feed, queue, retained, session_queue};
 use crate::{Error, Keep, Param, Row, Sql, ToParam, Transaction};
+use std::collections::HashMap;
 
 const FEED: &str = "channels";
 /// Rows that [`for_each`] reads at a time. A guess: a topic has at most a kilobyte.
@@ -79,6 +80,12 @@ pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
         Some(row) => decode(&row),
         None => Ok(StoredChannel { name: name.to_owned(), ..StoredChannel::default() }),
     }
+}
+
+/// Returns how many messages are stored for each of these channels that has a row.
+pub fn stored_messages(sql: &mut dyn Sql, names: &[String]) -> Result<HashMap<String, u64>, Error> {
+    let rows = sql.query("SELECT name, messages FROM channel WHERE name = ANY($1)", &[&names])?;
+    rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
 }
 
 /// Returns the channels that were changed or deleted after a version.
