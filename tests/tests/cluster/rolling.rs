@@ -65,6 +65,8 @@ fn commands_that_wait_for_a_silent_server_are_answered_before_a_drain_ends() {
     let commands = ["clients", "who room", "history room", "channels", "services", "subscribe room"];
     let mut waiting = commands.map(|command| {
         let mut client = cluster.client(0, Encoding::Json);
+        // Once the connection is being served, the command is read before the ping below.
+        client.ask("ping").ok();
         client.say(command);
         (command, client)
     });
