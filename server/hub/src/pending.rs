@@ -9,17 +9,39 @@ use std::sync::{Arc, OnceLock};
 ///
 /// It is for protocols that acknowledge messages themselves, and for pipelines that must stay in order. Clones share the outcome.
 #[derive(Clone, Default)]
-pub struct CommitReceipt(Arc<OnceLock<Refusal>>);
+pub struct CommitReceipt(Arc<Outcome>);
+
+#[derive(Default)]
+struct Outcome {
+    failure: OnceLock<Refusal>,
+    on_settled: Option<OnSettled>,
+}
+
+type OnSettled = Box<dyn FnOnce(Option<&Refusal>) + Send + Sync>;
+
+impl Drop for Outcome {
+    fn drop(&mut self) {
+        if let Some(on_settled) = self.on_settled.take() {
+            on_settled(self.failure.get());
+        }
+    }
+}
 
 impl CommitReceipt {
+    /// Creates a receipt that calls `on_settled` with its failure, if any, when its last clone is dropped. That can be on any
+    /// thread, and under locks.
+    pub fn with_callback(on_settled: impl FnOnce(Option<&Refusal>) + Send + Sync + 'static) -> CommitReceipt {
+        CommitReceipt(Arc::new(Outcome { failure: OnceLock::new(), on_settled: Some(Box::new(on_settled)) }))
+    }
+
     /// Returns the first failure. It is final once the publisher has no [`PendingCommand`].
     pub fn failure(&self) -> Option<&Refusal> {
-        self.0.get()
+        self.0.failure.get()
     }
 
     /// Records that a commit has failed.
     pub fn fail(&self, refusal: &Refusal) {
-        self.0.get_or_init(|| refusal.clone());
+        self.0.failure.get_or_init(|| refusal.clone());
     }
 }
 

@@ -19,6 +19,7 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::channels;
 use hubbub_store::repository::queue::{self, Lease};
+use hubbub_store::repository::sessions::{self, Change, Fence};
 use hubbub_store::{self as store, Adds, Error, Transaction};
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,6 +53,8 @@ pub struct Durable {
     groups: Vec<GroupId>,
     /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
     completes: Option<Lease>,
+    /// Changes of the publisher's MQTT session for the same transaction. The run is refused if the session was taken over.
+    session: Option<(Fence, Vec<Change>)>,
     fence: Option<CommitReceipt>,
     /// Receives the result of a run with one message.
     receipt: Option<async_channel::Sender<Result<Option<Published>, Refusal>>>,
@@ -94,6 +97,7 @@ impl Durable {
             parts: Vec::new(),
             groups: Vec::new(),
             completes: None,
+            session: None,
             fence: None,
             receipt: None,
         }
@@ -102,6 +106,11 @@ impl Durable {
     /// Makes the run fail if an earlier one with the same fence does.
     pub fn behind(self, fence: Option<CommitReceipt>) -> Durable {
         Durable { fence, ..self }
+    }
+
+    /// Commits changes of the publisher's MQTT session together with the run.
+    pub fn with_session(self, session: Option<(Fence, Vec<Change>)>) -> Durable {
+        Durable { session, ..self }
     }
 
     /// Queues a run of one message, and returns its receipt after the commit: `None` if the lease `completes` was lost.
@@ -139,6 +148,9 @@ impl Durable {
 
     /// Delivers the messages that are new, and replies to all.
     fn deliver(&self, hub: &Hub, batch: &mut Batch) -> Result<(), Refusal> {
+        if self.session.is_some() && self.parts.is_empty() {
+            return Err(Refusal::new(Code::NameTaken, "the session was taken over, or deleted"));
+        }
         hub.groups.notify_filled(&self.groups);
         let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
         for Part { messages, is_repeated, first_seq, first_id, previous } in &self.parts {
@@ -245,6 +257,12 @@ impl Job for Durable {
         self.parts.clear();
         if let Some(lease) = self.completes {
             if queue::ack(transaction, &[lease])? != [true] {
+                return Ok(());
+            }
+        }
+        if let Some((fence, changes)) = &self.session {
+            // The new connection has not loaded these packet ids, so it publishes the messages when they are resent.
+            if !sessions::apply(transaction, *fence, changes)? {
                 return Ok(());
             }
         }

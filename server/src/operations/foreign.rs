@@ -12,6 +12,7 @@ use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Message;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::reply::{Done, Reply};
+use hubbub_store::repository::sessions::{Change, Fence};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ pub struct Run<'b> {
     pub name: Cow<'b, str>,
     /// The messages. The protocol clears them when it has answered them.
     pub drafts: Vec<Message<'b>>,
+    /// [`Messages::session`] for the next [`Run::publish`].
+    pub session: Option<(Fence, Vec<Change>)>,
     grant: Option<Grant>,
     most: usize,
     received: Option<&'b Received>,
@@ -29,7 +32,7 @@ pub struct Run<'b> {
 impl<'b> Run<'b> {
     /// No messages. Their payloads will be in this buffer.
     pub fn new(received: Option<&'b Received>) -> Self {
-        Run { name: Cow::Borrowed(""), drafts: Vec::new(), grant: None, most: 0, received }
+        Run { name: Cow::Borrowed(""), drafts: Vec::new(), session: None, grant: None, most: 0, received }
     }
 
     /// Whether a message to this name may be added. If not, publish the run and begin another.
@@ -58,6 +61,11 @@ impl<'b> Run<'b> {
         self.grant.as_ref().map_or("", Grant::name)
     }
 
+    /// Returns whether the channel is durable.
+    pub fn is_durable(&self) -> bool {
+        self.grant.as_ref().is_some_and(Grant::is_durable)
+    }
+
     /// Publishes the messages. There is no result yet if the channel is durable: a later failure goes to `receipt`.
     #[inline]
     pub fn publish(
@@ -78,7 +86,9 @@ impl<'b> Run<'b> {
             matches!(draft.payload, PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_)))
         };
         let received = self.received.filter(|_| self.drafts.iter().all(is_inside));
-        server.publish(caller, grant, Messages { items, echo, received, receipt }, Vec::new, batch)
+        let session = self.session.take();
+        let messages = Messages { items, echo, received, receipt, session: session.as_ref() };
+        server.publish(caller, grant, messages, Vec::new, batch)
     }
 }
 

@@ -18,6 +18,7 @@ use hubbub_shared::names::{channel_str, ClientName};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{Done, PublishedReply, Reply};
 use hubbub_store::repository::queue::{self, Lease};
+use hubbub_store::repository::sessions::{Change, Fence};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -39,6 +40,11 @@ impl Grant {
         &self.channel.name
     }
 
+    /// Returns whether the channel is durable.
+    pub(super) fn is_durable(&self) -> bool {
+        self.channel.is_durable()
+    }
+
     /// Whether both are for the same channel.
     #[inline]
     pub fn is_for(&self, other: &Grant) -> bool {
@@ -57,12 +63,14 @@ pub struct Messages<'a> {
     pub received: Option<&'a Received>,
     /// Receives the failure of any commit that they depend on.
     pub receipt: Option<&'a CommitReceipt>,
+    /// Changes of the publisher's MQTT session, to commit with the messages. Only a durable channel applies them.
+    pub session: Option<&'a (Fence, Vec<Change>)>,
 }
 
 impl<'a> Messages<'a> {
     /// Messages that their publisher receives too.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
-        Messages { items, echo: true, received: None, receipt: None }
+        Messages { items, echo: true, received: None, receipt: None, session: None }
     }
 }
 
@@ -310,7 +318,7 @@ impl Server {
         }
         // Authorizing has a cost too, which only the clock shows.
         batch.ran_command();
-        let Messages { items, echo, received, receipt } = messages;
+        let Messages { items, echo, received, receipt, session } = messages;
         items.iter().try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {
             item.payload.len() + item.headers.map_or(0, str::len) + item.reply.as_deref().map_or(0, str::len)
@@ -342,7 +350,11 @@ impl Server {
                 let run = Durable::new(&channel, &publisher, &caller.name, items, acks(), batch.stamp);
                 // Only publishes with keys are retried, and only a retry opens the fence again.
                 let fence = caller.fence.clone().filter(|_| !once.is_empty());
-                return run.behind(fence).submit(self).map(|()| Accepted::Committing);
+                return run
+                    .behind(fence)
+                    .with_session(session.cloned())
+                    .submit(self)
+                    .map(|()| Accepted::Committing);
             }
             deliver(&self.hub, &channel, &publisher, items, batch)?
         } else {

@@ -410,7 +410,7 @@ impl Session {
             }
         };
         let caller = &self.caller;
-        let messages = Messages { items, echo: self.echo, received: *received, receipt: None };
+        let messages = Messages { echo: self.echo, received: *received, ..Messages::new(items) };
         if once.is_empty() {
             let all = 0..items.len();
             let published = server.publish(caller, &grant, messages, || acks(&all), batch);

@@ -14,6 +14,7 @@ on_every_store!(
     a_new_subscription_gets_what_another_server_has_buffered,
     an_absent_member_collects_as_soon_as_the_last_connected_one_leaves,
     a_message_with_qos_2_writes_only_its_packet_id,
+    an_early_pubrel_does_not_overtake_its_packet_id,
     another_server_publishes_a_delayed_will_and_expires_the_session,
     admins_list_and_discard_sessions,
     a_durable_message_reaches_a_subscription_that_the_index_lacks,
@@ -149,6 +150,82 @@ fn a_message_with_qos_2_writes_only_its_packet_id(disk: &Disk) {
     app.socket.send(packet(0x62, &[&[0, 7]]));
     app.expect(0x70);
     assert_eq!(state(), before);
+}
+
+/// Returns a `PUBLISH` with QoS 2 and the packet id 7.
+fn exactly_once(topic: &str, payload: &str, retain: bool) -> Vec<u8> {
+    packet(0x34 | u8::from(retain), &[&text(topic), &[0, 7, 0], payload.as_bytes()])
+}
+
+/// Makes every insert into a table fail, until the trigger `outage` is dropped.
+fn fail_inserts(disk: &Disk, table: &str) {
+    disk.sql(&format!(
+        "CREATE TRIGGER outage BEFORE INSERT ON {table} BEGIN SELECT raise(ABORT, 'injected'); END"
+    ));
+}
+
+#[test]
+fn the_packet_id_of_a_failed_message_is_never_stored() {
+    for (topic, table) in
+        [("log", "message"), ("log", "mqtt_retained"), ("live", "mqtt_retained"), ("live", "job")]
+    {
+        let disk = Store::Sqlite.disk().unwrap();
+        let hub = disk.hub().args(["--keep", "log=1d"]).start();
+        let mut away = Connect { id: "away", ..APP }.to(&hub);
+        away.subscribe(topic, 2);
+        away.leave();
+        let mut app = APP.to(&hub);
+        // The id stays if it is ever stored, as it does when the server or the connection ends before it is released.
+        disk.sql("CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END");
+        fail_inserts(&disk, table);
+
+        app.socket.send(exactly_once(topic, "x", table == "mqtt_retained"));
+        assert_eq!(app.expect(0x50), [0, 7, REFUSED], "{topic}, {table}");
+        assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"], "{topic}, {table}");
+    }
+}
+
+#[test]
+fn a_durable_message_is_not_stored_without_its_packet_id() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+    let mut app = APP.to(&hub);
+    let stored = || disk.sql("SELECT count(*) FROM message JOIN channel ON channel = id WHERE name = 'log'");
+    fail_inserts(&disk, "mqtt_received");
+    app.socket.send([exactly_once("log", "x", false), vec![0xe0, 0]].concat());
+    app.socket.rest();
+    let mut app = APP.to(&hub);
+    assert_eq!(stored(), ["0"]);
+
+    disk.sql("DROP TRIGGER outage");
+    app.socket.send(exactly_once("log", "x", false));
+    app.expect(0x50);
+    hub.kill();
+    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+    let mut app = APP.to(&hub);
+    app.socket.send(exactly_once("log", "x", false));
+    app.expect(0x50);
+    assert_eq!(stored(), ["1"]);
+}
+
+fn an_early_pubrel_does_not_overtake_its_packet_id(disk: &Disk) {
+    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+    let mut away = Connect { id: "away", ..APP }.to(&hub);
+    away.subscribe("+", 1);
+    away.leave();
+
+    let mut app = APP.to(&hub);
+    let messages = [("log", "1"), ("live", "2"), ("log", "3"), ("live", "4")];
+    let exchanges =
+        messages.map(|(topic, n)| [exactly_once(topic, n, false), packet(0x62, &[&[0, 7]])].concat());
+    app.socket.send(exchanges.concat());
+    for _ in messages {
+        app.expect(0x50);
+        app.expect(0x70);
+    }
+    assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
+    let mut away = Connect { id: "away", ..APP }.to(&hub);
+    assert_eq!(messages.map(|_| away.take()), ["log 1", "live 2", "log 3", "live 4"]);
 }
 
 fn another_server_publishes_a_delayed_will_and_expires_the_session(disk: &Disk) {

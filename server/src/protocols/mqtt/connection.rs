@@ -19,7 +19,7 @@ use hubbub_hub::{Batch, Client, CommitReceipt, Farewell, PendingCommand, MAX_WOR
 use hubbub_shared::limits::{MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::Change;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,9 @@ pub struct Connection {
     next_scan: Instant,
     /// Answers that are not sent yet.
     answers: Vec<Answer>,
-    /// Set while they wait until nothing is pending: how often packets may still be read meanwhile.
+    /// The packet ids whose `PUBREC` or `PUBCOMP` is not sent yet.
+    unanswered: BTreeSet<u16>,
+    /// Set while answers wait until nothing is pending: how often packets may still be read meanwhile.
     reads_left: Option<u8>,
     /// The changes of a persistent session that are not submitted yet.
     changes: Vec<Change>,
@@ -117,6 +119,7 @@ impl Connection {
             scans,
             next_scan: now,
             answers: Vec::new(),
+            unanswered: BTreeSet::new(),
             reads_left: None,
             changes: Vec::new(),
             sends_long_units: false,
@@ -141,6 +144,15 @@ impl Connection {
             else {
                 break;
             };
+            let exchange = match &packet {
+                Packet::Publish(message, packet) if message.qos == 2 => Some(*packet),
+                Packet::Ack(PUBREL, packet, _) => Some(*packet),
+                _ => None,
+            };
+            // The steps of one QoS 2 exchange commit on different paths, so each waits for the outcome of the one before.
+            if exchange.is_some_and(|packet| !self.unanswered.insert(packet)) {
+                return Ok(true);
+            }
             *unread = &unread[length..];
             self.sends_long_units = length >= LONG_UNIT;
             if let Packet::Publish(message, packet) = &packet {
@@ -165,7 +177,9 @@ impl Connection {
             }
             Packet::Ping => Answer::Pong,
             Packet::Ack(PUBREL, packet, _) => {
-                self.release(packet);
+                if self.forget(packet) {
+                    self.change(|| Change::Release(packet));
+                }
                 Answer::Ack(PUBCOMP, packet, SUCCESS)
             }
             Packet::Ack(kind, packet, code) => {
@@ -254,11 +268,9 @@ impl Connection {
         }
     }
 
-    /// The next message with this packet id and QoS 2 is a new one.
-    fn release(&mut self, packet: u16) {
-        if self.session.state.lock().received.remove(&packet) {
-            self.change(|| Change::Release(packet));
-        }
+    /// Makes this connection take the next QoS 2 message with this packet id for a new one. Returns whether the id was in use.
+    fn forget(&self, packet: u16) -> bool {
+        self.session.state.lock().received.remove(&packet)
     }
 
     /// Notes a change of the session, if that is persistent.
@@ -287,7 +299,7 @@ impl Connection {
             match answer {
                 Answer::Accepted(kind, packet, _, receipt) if receipt.failure().is_some() => {
                     if kind == PUBREC {
-                        self.release(packet);
+                        self.forget(packet);
                     }
                     // Older versions cannot say no. Their clients send again after a reconnect.
                     is_cut = !wire.is_v5;
@@ -305,7 +317,7 @@ impl Connection {
                 Answer::Pong => packets.extend([PINGRESP, 0]),
             }
         }
-        self.save(batch);
+        self.unanswered.clear();
         if !packets.is_empty() {
             batch.write(&self.client, 0, |out| wire.push(out, |out| out.extend(packets)));
         }

@@ -146,6 +146,14 @@ impl Mqtt {
         targets
     }
 
+    /// Returns whether a channel has a shared subscription whose members are all away. Its copy of a durable message is queued
+    /// after the message's commit.
+    pub(in super::super) fn has_absent_group(&self, channel: &str, batch: &mut Batch) -> bool {
+        let channels = &self.server.hub.channels;
+        let is_served = |target: &Target, group: &str| channels.members(&target.route().pattern, group) > 0;
+        !self.select(channel, false, is_served, batch).is_empty()
+    }
+
     fn may_receive(&self, target: &Target) -> bool {
         self.server.access.may_see(
             Some(&target.session.login),
