@@ -611,14 +611,18 @@ impl ChannelManager {
         self.open_as(&dead.name, || dead.opener, now)
     }
 
+    /// Returns whether a channel is in memory here, or has subscribers to its name on another server.
+    pub fn is_in_use(&self, name: &str) -> bool {
+        self.by_name.contains_key(name) || self.remote.contains_key(name)
+    }
+
     /// Notes whether a channel may be removed, after a change.
     fn note_idle(&self, channel: &Arc<Channel>) {
         let mut idle = self.idle.lock();
         idle.set(channel, channel.is_idle());
     }
 
-    /// Evicts an idle channel, and with `discards` also its stored history, unless another server has subscribers to it.
-    /// Returns whether there was one.
+    /// Evicts an idle channel, and with `discards` also its stored history. Returns whether there was one.
     fn make_room(&self, discards: bool) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();
@@ -627,8 +631,7 @@ impl ChannelManager {
                 Some(freed) => {
                     drop(idle);
                     self.history.note_past(&channel, -(freed as isize));
-                    let is_unused = !self.remote.contains_key(&channel.name);
-                    channel.is_discarded.store(discards && is_unused, Ordering::Relaxed);
+                    channel.is_discarded.store(discards, Ordering::Relaxed);
                     self.history.note_changed(&channel);
                     self.remove(&channel);
                     return true;

@@ -312,7 +312,7 @@ fn save(
     }
     if unsaved.is_gone && !channel.is_durable() {
         // If it is back, it continues with what it had.
-        let is_discarded = channel.is_discarded.load(Ordering::Relaxed) && hub.channels.find(name).is_none();
+        let is_discarded = channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
         return if is_discarded { transaction.forget_channel(name) } else { Ok(()) };
     }
 
