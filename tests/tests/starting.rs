@@ -317,6 +317,7 @@ fn shutdown_names_the_rest_of_the_cluster_or_stops_all_of_it() {
     assert!(code == Some(2) && error.contains("--cluster"), "{error}");
 
     servers[0] = user.free(&[]);
+    assert_eq!(user.run(&["shutdown", "--all", "--name", "typo"]).0, Some(1));
     assert_eq!(user.run(&["shutdown", "--all"]).0, Some(0));
     assert_eq!(user.run(&["status", "--name", "other"]).0, Some(0));
     assert_eq!(servers.each_mut().map(Server::ended), [Some(0); 3]);

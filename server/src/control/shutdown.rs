@@ -50,7 +50,14 @@ pub fn shutdown(wanted: &Finding, all: bool, limit: Duration, out: &mut impl Wri
     let cluster = match found {
         Some(run) => &run.cluster,
         // The named server has already stopped, but others of its cluster may still use its database.
-        None if all && code == NONE_RAN => wanted.cluster.as_deref().unwrap_or(DEFAULT_CLUSTER),
+        None if all && code == NONE_RAN => match &wanted.cluster {
+            Some(cluster) => cluster,
+            None if !wanted.is_exact && wanted.name.is_none() => DEFAULT_CLUSTER,
+            None => {
+                writeln!(out, "to stop the other servers of its cluster, name that with --cluster")?;
+                return Ok(code);
+            }
+        },
         None => return Ok(code),
     };
     let others = running.iter().filter(|run| is_in(run, cluster) && run.pid_file != absolute);
