@@ -107,7 +107,8 @@ pub fn migrate_from(
     }
     if old.as_ref().is_some_and(|old| old.origin() == shared.origin()) && has_own_database(&home)? {
         let file = path.display();
-        if others.is_empty() {
+        // The file may also be stale, if the servers have returned to PostgreSQL. So none is linked unless it is named.
+        if others.is_empty() || directories.is_empty() {
             bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* away");
         }
         writeln!(out, "copied nothing: this hub already uses {file}")?;
