@@ -120,9 +120,9 @@ impl Cluster {
         self.hubs[at].wait_end();
     }
 
-    /// Suspends a server. It keeps its sockets and does nothing.
+    /// Suspends a server. See [`Hub::pause`].
     pub fn stop(&self, at: usize) {
-        self.hubs[at].process().pause();
+        self.hubs[at].pause();
     }
 
     /// Resumes a server.

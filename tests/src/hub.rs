@@ -362,6 +362,18 @@ impl Hub {
         ok[key].as_u64().unwrap_or_else(|| panic!("stats has no number {key}: {ok}"))
     }
 
+    /// Suspends the hub outside of a write to SQLite, so that other servers can go on writing. It keeps its sockets.
+    pub fn pause(&self) {
+        let database = self.ready()["database"].as_str().unwrap_or_default().to_owned();
+        let Ok(write_lock) = std::fs::File::open(format!("{database}.lock")) else {
+            return self.process().pause();
+        };
+        write_lock.lock().expect("the write lock can be taken");
+        self.process().pause();
+        // Closing is not enough: a child that another test has forked shares the lock until its `exec`.
+        write_lock.unlock().expect("the write lock is held");
+    }
+
     /// Asks it to stop, as a service manager does.
     pub fn terminate(&self) {
         self.process().signal(Signal::TERM);

@@ -16,7 +16,7 @@ fn a_channel_is_deleted_everywhere_and_does_not_come_back_with_a_server_that_was
     }
     cluster.client(1, Encoding::Json).ask("publish plans hi").ok();
     // It misses the deletion.
-    cluster.hub(2).process().pause();
+    cluster.hub(2).pause();
     bob.ask("delete plans").ok();
     cluster.hub(2).process().resume();
     for at in 0..3 {

@@ -272,7 +272,7 @@ fn a_new_local_server_has_the_accounts_of_its_cluster_without_a_link() {
     let disk = Store::Sqlite.disk().unwrap();
     let token = create_closed_hub(&disk);
     let alpha = disk.hub().start();
-    alpha.process().pause();
+    alpha.pause();
 
     assert_closed(&hub::builder().name("beta").run_dir(alpha.run_dir()).start(), &token);
 }

@@ -102,7 +102,7 @@ fn what_was_missed_is_shown_in_its_place() {
     let mut eve = script(cluster.hub(1), "eve");
     wait::until("bob to listen", || eve.ask("publish ops one").ok().contains("to 1").then_some(()));
     bob.sees("eve │ one");
-    cluster.hub(0).process().pause();
+    cluster.hub(0).pause();
     for word in ["two", "three", "four"] {
         eve.ask(&format!("publish ops {word}")).ok();
     }
@@ -124,7 +124,7 @@ fn a_server_that_hangs_is_left_for_another() {
     let bob = at(&cluster, 0, "bob");
     status_has(&bob, " bob@alpha · ");
     status_has(&bob, " · 2 servers");
-    cluster.hub(0).process().pause();
+    cluster.hub(0).pause();
     bob.sees("disconnected: no sign of life from the hub");
     status_has(&bob, " bob@beta · ");
     cluster.hub(0).process().resume();
