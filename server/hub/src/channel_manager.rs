@@ -204,13 +204,6 @@ impl ChannelManager {
     ) -> Result<Arc<Channel>, Refusal> {
         let bare = name.strip_prefix('#').unwrap_or(name);
         if !is_inbox(bare) || self.by_name.contains_key(bare) {
-            // An evicted channel stays in memory until the saver has seen it, so a flood would use up the reserve.
-            if memory::share() == 0
-                && !self.by_name.contains_key(bare)
-                && self.history.changed() > MAX_UNSAVED
-            {
-                return Err(memory::refusal());
-            }
             return self.open_as(name, || IdleChannels::key(tenant()), now);
         }
         let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
@@ -219,6 +212,17 @@ impl ChannelManager {
             channel.set_remote(shares.clone());
         }
         Ok(Arc::new(channel))
+    }
+
+    /// Fails with `too-many` if a publish would open a channel while memory is short and the saver is behind.
+    ///
+    /// An evicted channel stays in memory until the saver has seen it, so a flood of new ones would use up the reserve.
+    pub fn admit_publish(&self, name: &str) -> Result<(), Refusal> {
+        let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
+        if memory::share() == 0 && is_new() && self.history.changed() > MAX_UNSAVED {
+            return Err(memory::refusal());
+        }
+        Ok(())
     }
 
     /// Adds a channel of an earlier run of this server, before any client comes. Returns whether there was room.

@@ -111,6 +111,7 @@ impl Server {
             return Err(refusal);
         }
         self.require_admitted(caller.client.as_ref())?;
+        self.hub.channels.admit_publish(bare)?;
         let channel = self.hub.channels.open_for(name, 0, || self.tenant_of(caller), now)?;
         Ok(Grant { channel, stamp, max_run: caller.max_run() })
     }
