@@ -1,6 +1,6 @@
 //! Deletes stored messages: expired ones, those beyond a byte limit or the disk budget, and those of deleted channels.
 //!
-//! Expiry finds its channels in the indexes of `oldest_ms`. A message's place is normally within [`MAX_SKEW_MS`] of its
+//! Expiry finds its channels in the indexes of `oldest_ms`. A message's place is normally within `MAX_SKEW_MS` of its
 //! timestamp, so the expired messages of a channel are its first ones. The exceptions are in the index `message_skewed`.
 
 use crate::key_expiry::KeyExpiry;
