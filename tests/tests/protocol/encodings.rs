@@ -187,6 +187,10 @@ fn a_person_who_presses_enter_is_greeted() {
 #[test]
 fn every_first_byte_gets_an_answer_or_a_refusal_in_its_encoding() {
     let hub = Hub::start();
+    // A client that pauses after white space is greeted first.
+    let answer = |socket: &mut hubbub_tests::Socket| {
+        std::iter::repeat_with(|| socket.must_line()).find(|line| !line.starts_with("* ")).unwrap()
+    };
     for byte in 0..=255u8 {
         let mut socket = hub.socket();
         match byte {
@@ -209,13 +213,13 @@ fn every_first_byte_gets_an_answer_or_a_refusal_in_its_encoding() {
             b'\n' | b' ' | b'\t' => {
                 socket.send([byte]);
                 socket.send("ping\n");
-                assert_eq!(socket.must_line(), "ok pong");
+                assert_eq!(answer(&mut socket), "ok pong");
             }
             _ => {
                 // Letters are commands, or none; the page breaks may also pass as white space.
                 socket.send([byte, b'\n']);
                 socket.send("xyzzy\n");
-                let line = socket.must_line();
+                let line = answer(&mut socket);
                 assert!(line.starts_with("error "), "{byte}: {line}");
             }
         }
