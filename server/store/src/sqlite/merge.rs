@@ -67,6 +67,7 @@ impl Sqlite {
         let script = include_str!("merge.sql").replace("{BYTES}", BYTES);
         transaction.part(|transaction| {
             transaction.memory.channels.clear();
+            transaction.memory.versions = None;
             transaction.connection.execute_batch(&script)
         })?;
         Box::new(transaction).commit().map(|()| true)

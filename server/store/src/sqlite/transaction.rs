@@ -6,7 +6,6 @@ use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::page::to_columns;
-use crate::repository::history;
 use crate::{ChannelState, Error, Kind, Param, Record, Row, Sql, Taken, ToParam, Transaction};
 use hubbub_shared::message_id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as Done};
@@ -24,11 +23,21 @@ pub(crate) struct Memory {
     pub(super) stores_counts: bool,
     /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
     data_version: i64,
+    /// `None` until they are read, and after a statement or another connection may have changed them.
+    pub(super) versions: Option<Versions>,
     /// The origin that was used last.
     origin: Option<(Box<str>, i64)>,
     pub last_place: u64,
     /// Whether the disk has failed: see `Database::prepare`.
     pub has_failed: bool,
+}
+
+/// The values that every durable commit needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Versions {
+    position: u64,
+    groups: i64,
+    sessions: i64,
 }
 
 impl Memory {
@@ -40,6 +49,7 @@ impl Memory {
             server,
             stores_counts,
             data_version: 0,
+            versions: None,
             origin: None,
             last_place,
             has_failed: false,
@@ -67,12 +77,6 @@ pub struct SqliteTransaction<'a> {
     pub(crate) memory: &'a mut Memory,
     insert: CachedStatement<'a>,
     pub(super) last_place: u64,
-    /// The last position of a durable message, once it has been read.
-    position: Option<u64>,
-    /// [`Transaction::groups_version`], once it has been read and until a statement may have changed it.
-    groups_version: Option<i64>,
-    /// [`Transaction::sessions_version`], once it has been read.
-    sessions_version: Option<i64>,
     state: State,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -99,22 +103,14 @@ impl<'a> SqliteTransaction<'a> {
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_place = memory.last_place;
-        let transaction = SqliteTransaction {
-            connection,
-            memory,
-            insert,
-            last_place,
-            position: None,
-            groups_version: None,
-            sessions_version: None,
-            state: State::Open,
-            _guard: guard,
-        };
+        let transaction =
+            SqliteTransaction { connection, memory, insert, last_place, state: State::Open, _guard: guard };
 
         let data_version =
             connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))?;
         if std::mem::replace(&mut transaction.memory.data_version, data_version) != data_version {
             transaction.memory.channels.clear();
+            transaction.memory.versions = None;
         }
         Ok(transaction)
     }
@@ -139,12 +135,12 @@ impl<'a> SqliteTransaction<'a> {
         record: &Record<'_>,
         number: impl FnOnce(&mut Counts) -> u64,
     ) -> Result<u64, Error> {
-        if record.server == Some(MessageId::DURABLE) {
-            self.position = self.position.map(|position| position.max(record.place));
-        }
         self.part(|this| {
             let origin = this.memory.origin(this.connection, record.origin)?;
             let server = record.server.unwrap_or(this.memory.server);
+            if let Some(versions) = this.memory.versions.as_mut().filter(|_| server == MessageId::DURABLE) {
+                versions.position = versions.position.max(record.place);
+            }
             let counts = this.memory.channels.get(this.connection, channel, record.at_ms)?;
             if let Some(seq) = find(this.connection, counts, record.place, server)? {
                 return Ok(seq);
@@ -198,12 +194,15 @@ impl<'a> SqliteTransaction<'a> {
         Ok((last_seq, durable_seq))
     }
 
-    /// Reads and caches the versions of the groups and of the sessions.
-    fn read_versions(&mut self) -> Result<(i64, i64), Error> {
-        let select =
-            "SELECT groups_version, coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0) FROM hub";
+    fn versions(&mut self) -> Result<Versions, Error> {
+        if let Some(versions) = self.memory.versions {
+            return Ok(versions);
+        }
+        let select = "SELECT position, groups_version, coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
+            FROM durable_position, hub";
         let row = self.query_one(select, &[])?;
-        Ok((*self.groups_version.insert(row.get(0)?), *self.sessions_version.insert(row.get(1)?)))
+        let versions = Versions { position: row.get(0)?, groups: row.get(1)?, sessions: row.get(2)? };
+        Ok(*self.memory.versions.insert(versions))
     }
 
     /// Changes something, so that the commit writes to the disk.
@@ -217,17 +216,17 @@ impl<'a> SqliteTransaction<'a> {
 
 impl Sql for SqliteTransaction<'_> {
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
-        self.groups_version = None;
+        self.memory.versions = None;
         self.part(|this| dialect::query(this.connection, sql, params))
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        self.groups_version = None;
+        self.memory.versions = None;
         self.part(|this| dialect::execute(this.connection, sql, params))
     }
 
     fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
-        self.groups_version = None;
+        self.memory.versions = None;
         self.part(|this| dialect::execute_many(this.connection, sql, rows))
     }
 }
@@ -255,16 +254,15 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn last_position(&mut self) -> Result<u64, Error> {
-        let position = self.position.map_or_else(|| history::last_position(self), Ok)?;
-        Ok(*self.position.insert(position))
+        Ok(self.versions()?.position)
     }
 
     fn groups_version(&mut self) -> Result<i64, Error> {
-        self.groups_version.map_or_else(|| Ok(self.read_versions()?.0), Ok)
+        Ok(self.versions()?.groups)
     }
 
     fn sessions_version(&mut self) -> Result<i64, Error> {
-        self.sessions_version.map_or_else(|| Ok(self.read_versions()?.1), Ok)
+        Ok(self.versions()?.sessions)
     }
 
     fn last_place_of(&mut self, channel: &str) -> Result<u64, Error> {
@@ -403,6 +401,7 @@ impl Drop for SqliteTransaction<'_> {
             return;
         }
         self.memory.channels.clear();
+        self.memory.versions = None;
         self.memory.origin = None;
         // After some errors, SQLite has rolled back already.
         if !self.connection.is_autocommit() {
