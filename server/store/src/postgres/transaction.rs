@@ -58,15 +58,16 @@ struct Collected {
 const LOCK: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
     WHERE name = ANY($1) ORDER BY id FOR UPDATE";
-const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position WHERE $1 FOR UPDATE";
+const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
 const VERSIONS: &str =
     "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0) FROM hubbub.hub";
 const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const SOON: &str = "SET LOCAL synchronous_commit = off";
-/// A setting that the operator has made stronger stays.
-const ON_DISK: &str = "SELECT set_config('synchronous_commit', 'on', true)
-    WHERE current_setting('synchronous_commit') <> 'remote_apply'";
+/// Locks the position if `$1`, and makes the commit synchronous if `$2`. A stronger setting of the operator's stays.
+const SET_UP: &str = "SELECT (SELECT position FROM hubbub.durable_position WHERE $1 FOR UPDATE),
+    set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
+        WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)";
 
 impl<'a> PostgresTransaction<'a> {
     pub fn begin(
@@ -117,19 +118,19 @@ impl<'a> PostgresTransaction<'a> {
                 wanted.push(channel.clone(), stem.clone(), numbers.start as i64, numbers.end as i64);
             }
         }
+        let is_synchronous = durability == Durability::Disk;
         let mut first: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
-            (if durability == Durability::Disk { ON_DISK } else { SOON }, Vec::new()),
-            (LOCK_POSITION, vec![Box::new(durability == Durability::Disk && !names.is_empty())]),
+            (SET_UP, vec![Box::new(is_synchronous && !names.is_empty()), Box::new(is_synchronous)]),
             (LOCK, vec![Box::new(names.clone())]),
             (VERSIONS, Vec::new()),
         ];
         first.extend(wanted.take());
-        let mut found = self.connection.together(&first)?.into_iter().skip(2);
+        let mut found = self.connection.together(&first)?.into_iter().skip(1);
         self.channels.clear();
         self.taken.clear();
-        self.position =
-            found.next().unwrap_or_default().first().map(|row| (row.get::<_, i64>(0) as u64, false));
+        let position = found.next().unwrap_or_default().first().and_then(|row| row.get::<_, Option<i64>>(0));
+        self.position = position.map(|position| (position as u64, false));
         self.know(&found.next().unwrap_or_default());
         let versions = found.next().unwrap_or_default();
         (self.groups_version, self.sessions_version) =
@@ -288,7 +289,7 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn last_position(&mut self) -> Result<u64, Error> {
         if self.position.is_none() {
-            let row = self.connection.one(LOCK_POSITION, &[&true])?;
+            let row = self.connection.one(LOCK_POSITION, &[])?;
             self.position = Some((row.get::<_, i64>(0) as u64, false));
         }
         Ok(self.position.map_or(0, |(position, _)| position))
