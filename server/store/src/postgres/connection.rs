@@ -3,35 +3,28 @@
 //! Every wait has an end, so a server that hangs is like one that is gone. A connection that has failed once is not used
 //! again.
 
-#![allow(clippy::disallowed_types)] // it runs on the threads of the database, outside the runtime behind rt.rs
-
 use super::address::{Address, Host};
+use super::socket::Socket;
 use super::{dialect, tls};
 use crate::{Error, Kind, Param, Sql, ToParam};
-use async_io::{Async, Timer};
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
-use futures::{AsyncRead, AsyncWrite, FutureExt, StreamExt};
+use futures::StreamExt;
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
 use std::pin::pin;
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::task::{ready, Context, Poll};
+use std::time::Duration;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Error as Failure, Row, SimpleQueryMessage, Statement};
-use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 /// How long one server may take to accept a connection. A guess: some round trips on a bad line.
 const CONNECT: Duration = Duration::from_secs(3);
 /// How long a statement may take. A guess: a replica that is a little behind, or a large page from a slow disk.
 const ANSWER: Duration = Duration::from_secs(10);
-/// A machine that says nothing for so long is gone.
-const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// What holds for each connection, whatever the operator has set for applications.
 /// - A hub that hangs or whose machine is gone lets go of its channels before the others stop waiting for them.
@@ -49,6 +42,7 @@ pub type Values = Vec<Box<dyn ToSql + Sync + Send>>;
 
 /// An open connection.
 pub struct Connection {
+    socket: Socket,
     client: Client,
     driver: Driver,
     statements: HashMap<&'static str, Statement>,
@@ -58,9 +52,6 @@ pub struct Connection {
     is_notified: bool,
     is_over: bool,
 }
-
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Connection {
     /// Connects to the first of the servers that accepts writes.
@@ -99,23 +90,26 @@ impl Connection {
     }
 
     fn to(address: &Address, host: &Host) -> Result<Connection, Error> {
+        let tls = tls::connector(address, host).map_err(|why| Error::new(Kind::Other, why))?;
+        let socket =
+            Socket::connect(host, CONNECT).map_err(|error| Error::new(Kind::Away, error.to_string()))?;
         let opened = async {
-            let tls = tls::connector(address, host).map_err(|why| Error::new(Kind::Other, why))?;
-            let stream = connect(host).await.map_err(|error| Error::new(Kind::Away, error.to_string()))?;
             let mut config = address.config.clone();
             if let Host::Folder(..) = host {
                 config.ssl_mode(SslMode::Disable);
             }
             let (client, mut connection) = config
-                .connect_raw(stream.compat(), tls)
+                .connect_raw(socket.clone(), tls)
                 .await
                 .map_err(|error| Error::new(explain(&error).kind, words(&error)))?;
             let driver: Driver = Box::new(move |context| connection.poll_message(context));
             Ok((client, driver))
         };
-        let (client, driver) =
-            within(CONNECT, opened).unwrap_or_else(|| Err(Error::new(Kind::Away, "it does not answer")))?;
+        let (client, driver) = socket
+            .block_on(CONNECT, opened)
+            .unwrap_or_else(|| Err(Error::new(Kind::Away, "it does not answer")))?;
         let mut connection = Connection {
+            socket,
             client,
             driver,
             statements: HashMap::new(),
@@ -142,14 +136,14 @@ impl Connection {
 
     /// Whether it may be used. Notices if the server has closed it while nobody used it.
     pub fn is_open(&mut self) -> bool {
-        let Connection { driver, warning, is_notified, is_over, .. } = self;
-        while !*is_over {
-            match driver(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(Some(Ok(message))) => hear(message, warning, is_notified),
-                Poll::Ready(_) => *is_over = true,
-                Poll::Pending => break,
+        let Connection { socket, driver, warning, is_notified, is_over, .. } = self;
+        let closed = poll_fn(|context| {
+            while let Some(Ok(message)) = ready!(driver(context)) {
+                hear(message, warning, is_notified);
             }
-        }
+            Poll::Ready(())
+        });
+        *is_over = *is_over || socket.block_on(Duration::ZERO, closed).is_some();
         !*is_over
     }
 
@@ -159,12 +153,12 @@ impl Connection {
         most: Duration,
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
-        let Connection { client, driver, warning, is_notified, is_over, .. } = self;
+        let Connection { socket, client, driver, warning, is_notified, is_over, .. } = self;
         if *is_over {
             return Err(Error::new(Kind::Away, "the connection to PostgreSQL was lost"));
         }
         let mut work = pin!(work(client));
-        let done = within(
+        let done = socket.block_on(
             most,
             poll_fn(|context| {
                 // The answer first: it may have come before the end of the connection.
@@ -265,8 +259,8 @@ impl Connection {
         if std::mem::take(&mut self.is_notified) {
             return Ok(true);
         }
-        let Connection { driver, warning, is_notified, .. } = self;
-        let heard = within(
+        let Connection { socket, driver, warning, is_notified, .. } = self;
+        let heard = socket.block_on(
             most,
             poll_fn(|context| loop {
                 match driver(context) {
@@ -317,39 +311,6 @@ fn hear(message: AsyncMessage, warning: &mut Option<String>, is_notified: &mut b
         AsyncMessage::Notification(_) => *is_notified = true,
         _ => {}
     }
-}
-
-async fn connect(host: &Host) -> io::Result<Box<dyn Stream>> {
-    let (name, port) = match host {
-        Host::Folder(folder, port) => {
-            let socket = folder.join(format!(".s.PGSQL.{port}"));
-            return Ok(Box::new(Async::<UnixStream>::connect(socket).await?));
-        }
-        Host::Name(name, port) => (name, port),
-    };
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    for addr in (name.as_str(), *port).to_socket_addrs()? {
-        match Async::<TcpStream>::connect(addr).await {
-            Ok(stream) => {
-                let socket = socket2::SockRef::from(&stream);
-                socket.set_tcp_nodelay(true)?;
-                let often = socket2::TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3);
-                socket.set_tcp_keepalive(&often)?;
-                return Ok(Box::new(stream));
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
-}
-
-/// Blocks until the work is done; `None` if that takes too long.
-fn within<T>(most: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let (mut work, mut over) = (pin!(work), Timer::at(Instant::now() + most));
-    futures::executor::block_on(poll_fn(|context| match work.as_mut().poll(context) {
-        Poll::Ready(done) => Poll::Ready(Some(done)),
-        Poll::Pending => over.poll_unpin(context).map(|_| None),
-    }))
 }
 
 /// What went wrong, without "db error".

@@ -1,9 +1,9 @@
 //! Converts between the values of [`crate::sql`] and PostgreSQL's types.
 
 use crate::{Error, Kind, Param, Row, Value};
+use bytes::BytesMut;
 use std::borrow::Cow;
 use tokio_postgres::types::{to_sql_checked, FromSql, IsNull, ToSql, Type};
-use tokio_util::bytes::BytesMut;
 
 type Converted<T> = Result<T, Box<dyn std::error::Error + Sync + Send>>;
 

@@ -12,6 +12,7 @@ mod connection;
 mod dialect;
 mod reader;
 mod schema;
+mod socket;
 mod tls;
 mod transaction;
 mod watch;

@@ -1,6 +1,7 @@
 //! TLS to a PostgreSQL server.
 
 use super::address::{Address, Host, Trust};
+use super::socket::Socket;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
@@ -14,7 +15,6 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
-use tokio_util::compat::Compat;
 
 /// Encrypts a connection.
 pub struct Connector {
@@ -92,18 +92,15 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
-/// The bytes below TLS.
-type Inner = Compat<Box<dyn super::connection::Stream>>;
-
 /// An encrypted stream.
-pub struct Encrypted(tokio_rustls::client::TlsStream<Inner>);
+pub struct Encrypted(tokio_rustls::client::TlsStream<Socket>);
 
-impl TlsConnect<Inner> for Connector {
+impl TlsConnect<Socket> for Connector {
     type Stream = Encrypted;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted>> + Send>>;
 
-    fn connect(self, stream: Inner) -> Self::Future {
+    fn connect(self, stream: Socket) -> Self::Future {
         Box::pin(async move { self.tls.connect(self.name, stream).await.map(Encrypted) })
     }
 }

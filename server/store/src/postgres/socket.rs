@@ -1,0 +1,148 @@
+//! A socket for futures that run on a thread of their own, which waits for it with `poll(2)`.
+//!
+//! The runtime's reactor belongs to the thread that serves clients. Waiting through it would wake that thread for every
+//! response of the database, and for every timeout that is set.
+
+use super::address::Host;
+use rustix::event::{self, PollFd, PollFlags, Timespec};
+use socket2::{Domain, SockAddr, TcpKeepalive, Type};
+use std::future::Future;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::pin::{pin, Pin};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Arc;
+use std::task::{ready, Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The idle time after which TCP keepalive probes start.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// A connection to PostgreSQL. Clones share it.
+///
+/// It registers no waker, so its I/O makes progress only within [`Socket::block_on`].
+#[derive(Clone)]
+pub struct Socket(Arc<State>);
+
+struct State {
+    socket: socket2::Socket,
+    /// Whether a read or a write has returned `WouldBlock` since the last wait.
+    wants_read: AtomicBool,
+    wants_write: AtomicBool,
+    /// Whether a part of the future has woken another.
+    is_woken: AtomicBool,
+}
+
+impl Wake for State {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Relaxed);
+    }
+}
+
+impl Socket {
+    /// Connects to the first address of `host` that accepts within `timeout`.
+    pub fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
+        let socket = match host {
+            Host::Folder(folder, port) => {
+                let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
+                // A full backlog then fails instead of blocking.
+                socket.set_nonblocking(true)?;
+                socket.connect(&SockAddr::unix(folder.join(format!(".s.PGSQL.{port}")))?)?;
+                socket
+            }
+            Host::Name(name, port) => connect_tcp(name, *port, timeout)?,
+        };
+        let [wants_read, wants_write, is_woken] = [false; 3].map(AtomicBool::new);
+        Ok(Socket(Arc::new(State { socket, wants_read, wants_write, is_woken })))
+    }
+
+    /// Runs a future that waits for nothing but this socket. Returns `None` if it is not ready after `timeout`; the socket is
+    /// checked at least once.
+    pub fn block_on<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+        let (deadline, waker) = (Instant::now() + timeout, Waker::from(self.0.clone()));
+        let mut future = pin!(future);
+        loop {
+            if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return Some(output);
+            }
+            if !self.0.is_woken.swap(false, Relaxed) && !self.wait(deadline) {
+                return None;
+            }
+        }
+    }
+
+    /// Waits until a blocked read or write may succeed. Returns `false` if the deadline comes first.
+    fn wait(&self, deadline: Instant) -> bool {
+        let State { socket, wants_read, wants_write, .. } = &*self.0;
+        let mut interest = PollFlags::empty();
+        interest.set(PollFlags::IN, wants_read.load(Relaxed));
+        interest.set(PollFlags::OUT, wants_write.load(Relaxed));
+
+        let timeout = Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok();
+        if interest.is_empty() || event::poll(&mut [PollFd::new(socket, interest)], timeout.as_ref()) == Ok(0)
+        {
+            return false;
+        }
+        // After an error such as `EINTR`, the I/O is simply tried again.
+        wants_read.store(false, Relaxed);
+        wants_write.store(false, Relaxed);
+        true
+    }
+}
+
+fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::Socket> {
+    let mut connected = Err(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));
+    for addr in (name, port).to_socket_addrs()? {
+        connected = connected.or_else(|_| TcpStream::connect_timeout(&addr, timeout));
+    }
+    let socket = socket2::Socket::from(connected?);
+    socket.set_nonblocking(true)?;
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3))?;
+    Ok(socket)
+}
+
+/// Tries an operation, unless it has blocked since the last wait.
+fn attempt(
+    is_blocked: &AtomicBool,
+    operation: impl FnOnce() -> io::Result<usize>,
+) -> Poll<io::Result<usize>> {
+    if is_blocked.load(Relaxed) {
+        return Poll::Pending;
+    }
+    match operation() {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            is_blocked.store(true, Relaxed);
+            Poll::Pending
+        }
+        result => Poll::Ready(result),
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read =
+            ready!(attempt(&self.0.wants_read, || (&self.0.socket).read(buffer.initialize_unfilled())))?;
+        buffer.advance(read);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        attempt(&self.0.wants_write, || (&self.0.socket).write(bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.0.socket.shutdown(Shutdown::Write))
+    }
+}
