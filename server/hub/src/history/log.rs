@@ -93,14 +93,19 @@ impl Log {
     #[inline]
     pub fn append(&mut self, previous: Position, new: &New<'_>, shared: Option<Shared>) -> Position {
         let length = LINK + new.len();
-        let has_room = |segment: &Segment| {
-            segment.bytes.capacity() - segment.bytes.len() >= length && segment.pinned < self.segment
+        let mut number = self.dropped + self.segments.len() as u64;
+        let segment = match self.segments.back_mut() {
+            Some(last)
+                if last.bytes.capacity() - last.bytes.len() >= length && last.pinned < self.segment =>
+            {
+                last
+            }
+            _ => {
+                number += 1;
+                self.add_segment(length);
+                self.segments.back_mut().expect("one was just added")
+            }
         };
-        if !self.segments.back().is_some_and(has_room) {
-            self.add_segment(length);
-        }
-        let number = self.dropped + self.segments.len() as u64;
-        let segment = self.segments.back_mut().expect("one was just added if there was none");
         let offset = segment.bytes.len();
         segment.bytes.extend_from_slice(&previous.0.to_le_bytes());
         new.append_to(&mut segment.bytes);

@@ -99,7 +99,7 @@ impl<'a> New<'a> {
     }
 
     /// Appends it.
-    #[inline]
+    #[inline(always)]
     pub fn append_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.header);
         for part in self.parts {
