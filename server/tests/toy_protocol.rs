@@ -40,6 +40,7 @@ static NETSTRINGS: Format = Format {
             push(&format!("no {}", refusal.code.as_str()), out);
         }
     },
+    run: None,
     verbatim: None,
     filter: None,
     takes_messages: true,

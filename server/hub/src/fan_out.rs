@@ -43,13 +43,16 @@ impl<'a> Head<'a> {
     /// The n-th message.
     #[inline]
     fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
-        MessageRef {
-            seq: self.0.seq + n as u64,
-            id: self.0.id.filter(|_| format.has_ids).map(|first| first.after(n)),
-            payload: item.payload,
-            headers: item.headers,
-            reply: item.reply.as_deref(),
-            ..self.0
+        MessageRef { id: self.0.id.filter(|_| format.has_ids), ..self.0 }.nth(n, item)
+    }
+
+    /// Appends the messages with the indexes `range`.
+    fn encode(&self, items: &'a [Item<'_>], range: Range<usize>, format: &Format, out: &mut Vec<u8>) {
+        match format.run {
+            Some(run) if range.len() > 1 => {
+                run(&self.message(range.start, &items[range.start], format), &items[range], out);
+            }
+            _ => range.for_each(|n| (format.message)(&self.message(n, &items[n], format), self.1, out)),
         }
     }
 }
@@ -178,7 +181,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.encodings += usize::from(form.range.start == 0);
         let head = self.head.to(form.via, form.number);
         let mut block = self.batch.block();
-        for n in form.range.clone() {
+        let mut one_by_one = form.range.clone();
+        if self.publisher.received.is_none() {
+            head.encode(self.items, std::mem::take(&mut one_by_one), form.format, block.out());
+        }
+        for n in one_by_one {
             let message = head.message(n, &self.items[n], form.format);
             // Check the length first. It costs more to find out whether the format writes the payload unchanged.
             let received = self.publisher.received.filter(|r| r.may_share(message.payload.len()));
@@ -208,11 +215,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Queues the run to the only subscriber of a lane, encoded straight into its outbox.
     fn deliver_alone(&mut self, client: &Arc<Client>, format: &Format, head: Head<'_>) {
         let items = self.items;
-        let queued = self.batch.write(client, items.len() as u64, |out| {
-            for (n, item) in items.iter().enumerate() {
-                (format.message)(&head.message(n, item, format), head.1, out);
-            }
-        });
+        let queued = self
+            .batch
+            .write(client, items.len() as u64, |out| head.encode(items, 0..items.len(), format, out));
         self.receivers += u64::from(queued);
         self.encodings += usize::from(format.filter.is_some());
     }
@@ -300,8 +305,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
         let count = range.len() as u64;
         if is_alone && self.last.is_none() && self.publisher.received.is_none() {
-            let write = |out: &mut Vec<u8>| range.for_each(|n| (format.message)(&message(n), number, out));
-            return self.batch.write(client, count, write);
+            return self
+                .batch
+                .write(client, count, |out| head.to(None, number).encode(items, range, format, out));
         }
         let form = Form { format, number, via: None, range };
         // A client with many subscriptions overflows after a few copies of a large message.

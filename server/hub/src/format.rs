@@ -2,6 +2,7 @@
 //! with the same format.
 
 use hubbub_shared::encoding::{Encoding, MessageRef, Out};
+use hubbub_shared::message::Item;
 
 /// How the clients of one protocol are written to. Each protocol defines one as a static; two formats are equal if
 /// they are the same static.
@@ -11,6 +12,8 @@ pub struct Format {
     /// Appends a channel message. The number is the subscriber's own for its subscription
     /// ([`crate::Subscription::number`]).
     pub message: fn(&MessageRef<'_>, u64, &mut Vec<u8>),
+    /// A faster way to call [`Format::message`] for each message of a run, given the first one.
+    pub run: Option<EncodeRun>,
     /// Appends anything else that the hub sends to a client. Writes nothing if the protocol has no message for it.
     pub push: fn(&Out<'_>, &mut Vec<u8>),
     /// Writes large payloads without copying them, if the protocol can.
@@ -25,6 +28,9 @@ pub struct Format {
     /// The same format with ids, for clients that ask for them.
     pub with_ids: Option<&'static Format>,
 }
+
+/// Appends [`MessageRef::nth`] of each item.
+pub type EncodeRun = fn(&MessageRef<'_>, &[Item<'_>], &mut Vec<u8>);
 
 /// How to write a message around a payload that stays unchanged.
 #[derive(Clone, Copy)]
@@ -41,6 +47,7 @@ impl Format {
         Format {
             name,
             message: |_, _, _| {},
+            run: None,
             push,
             verbatim: None,
             filter: None,
@@ -69,6 +76,7 @@ macro_rules! native {
         Format {
             name: $name,
             message: |message, _, out| Encoding::$encoding.push_message(message, out),
+            run: Some(|first, items, out| Encoding::$encoding.push_messages(first, items, out)),
             push: |what, out| Encoding::$encoding.push(what, out),
             verbatim: Some(Verbatim {
                 payload: |message| Encoding::$encoding.verbatim(message.payload).map(str::as_bytes),

@@ -11,6 +11,7 @@ use crate::names::quote;
 use crate::refusal::{Code, Refusal};
 use crate::reply::Reply;
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// A command that could not be parsed, and its id if one was found, so that the refusal can refer to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,14 +195,50 @@ fn has_line_feed(raw: &str) -> bool {
     memchr::memchr(b'\n', raw.as_bytes()).is_some()
 }
 
-/// Writes the part of [`push_message`] before the payload.
-pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+/// Appends the objects of consecutive messages to one buffer.
+///
+/// The parts before their payloads differ only in `seq` and `id`, so most of them are copies of an earlier one.
+#[derive(Default)]
+pub(super) struct Sequence {
+    /// The part of the buffer that is copied, and the offset of the last digit of its `seq`.
+    template: Option<(Range<usize>, usize)>,
+}
+
+impl Sequence {
+    /// Like [`push_message`]. The message must follow the previous one: same channel, publisher and time, and the next `seq`.
+    #[inline]
+    pub(super) fn push(&mut self, message: &MessageRef<'_>, out: &mut Vec<u8>) {
+        let (start, digit) = (out.len(), (message.seq % 10) as u8);
+        match &self.template {
+            Some((template, last_digit)) if digit > 0 => {
+                out.extend_from_within(template.clone());
+                out[start + (last_digit - template.start)] = b'0' + digit;
+                if let Some(id) = message.id {
+                    let (id, end) = (id.to_text(), out.len() - BEFORE_DATA.len());
+                    out[end - id.len()..end].copy_from_slice(&id);
+                }
+            }
+            _ => {
+                let last_digit = push_before_payload(message, out);
+                self.template = Some((start..out.len(), last_digit));
+            }
+        }
+        push_payload(message.payload, out);
+        push_after_payload(message, out);
+    }
+}
+
+const BEFORE_DATA: &[u8] = br#"","data":"#;
+
+/// Writes the part of [`push_message`] before the payload. Returns the offset in `out` of the last digit of `seq`.
+pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(br#"{"event":"message","channel":""#);
     out.extend_from_slice(message.channel.as_bytes());
     out.extend_from_slice(br#"","from":""#);
     out.extend_from_slice(message.from.as_bytes());
     out.extend_from_slice(br#"","seq":"#);
     out.extend_from_slice(itoa::Buffer::new().format(message.seq).as_bytes());
+    let last_digit = out.len() - 1;
     out.extend_from_slice(br#","origin":""#);
     out.extend_from_slice(message.origin.as_bytes());
     out.extend_from_slice(br#"","at":""#);
@@ -210,10 +247,12 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(br#"","id":""#);
         out.extend_from_slice(&id.to_text());
     }
-    out.extend_from_slice(br#"","data":"#);
+    out.extend_from_slice(BEFORE_DATA);
+    last_digit
 }
 
 /// Writes the part of [`push_message`] after the payload.
+#[inline]
 pub(super) fn push_after_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     if let Some(via) = message.via {
         out.extend_from_slice(br#","via":""#);

@@ -11,6 +11,7 @@ pub mod text;
 
 use crate::command::Command;
 use crate::limits::Limits;
+use crate::message::Item;
 use crate::message_id::MessageId;
 use crate::refusal::{Code, Refusal};
 use crate::reply::Reply;
@@ -54,6 +55,21 @@ pub struct MessageRef<'a> {
     pub headers: Option<&'a str>,
     /// The channel to reply to.
     pub reply: Option<&'a str>,
+}
+
+impl<'a> MessageRef<'a> {
+    /// Returns the message that comes `n` after this one in the same run, with the contents of `item`.
+    #[inline]
+    pub fn nth(&self, n: usize, item: &'a Item<'_>) -> MessageRef<'a> {
+        MessageRef {
+            seq: self.seq + n as u64,
+            id: self.id.map(|first| first.after(n)),
+            payload: item.payload,
+            headers: item.headers,
+            reply: item.reply.as_deref(),
+            ..*self
+        }
+    }
 }
 
 /// A direct message, ready to be encoded.
@@ -167,16 +183,30 @@ impl Encoding {
     /// Appends a channel message: the same as [`Encoding::push`], but faster.
     #[inline]
     pub fn push_message(self, message: &MessageRef<'_>, out: &mut Vec<u8>) {
+        self.push_next(&mut json::Sequence::default(), message, out);
+    }
+
+    /// Appends one message for each item. All other fields are those of `first`, with `seq` and `id` counting up.
+    #[inline]
+    pub fn push_messages(self, first: &MessageRef<'_>, items: &[Item<'_>], out: &mut Vec<u8>) {
+        let mut sequence = json::Sequence::default();
+        for (n, item) in items.iter().enumerate() {
+            self.push_next(&mut sequence, &first.nth(n, item), out);
+        }
+    }
+
+    #[inline]
+    fn push_next(self, sequence: &mut json::Sequence, message: &MessageRef<'_>, out: &mut Vec<u8>) {
         match self {
             Encoding::Text => text::push_message(message, out),
             Encoding::Json => {
-                json::push_message(message, out);
+                sequence.push(message, out);
                 out.push(b'\n');
             }
             Encoding::Frame => {
                 let at = out.len();
                 out.extend_from_slice(&[0; 4]);
-                json::push_message(message, out);
+                sequence.push(message, out);
                 set_frame_length(out, at, 0);
             }
         }
@@ -196,7 +226,9 @@ impl Encoding {
         let start = out.len();
         match self {
             Encoding::Text => text::push_before_payload(message, out),
-            Encoding::Json => json::push_before_payload(message, out),
+            Encoding::Json => {
+                json::push_before_payload(message, out);
+            }
             Encoding::Frame => {
                 out.extend_from_slice(&[0; 4]);
                 json::push_before_payload(message, out);
@@ -376,6 +408,38 @@ fn too_large(what: &str, max: usize, got: Option<usize>) -> Refusal {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_run_is_encoded_like_its_single_messages(
+            digits in 0..19_u32,
+            below in 0..30_u64,
+            place in proptest::option::of(0..1_u64 << 50),
+            texts in proptest::collection::vec(".{0,8}", 0..40),
+        ) {
+            let first = MessageRef {
+                channel: "ops.disk",
+                from: "ann",
+                seq: 10_u64.pow(digits).saturating_sub(below),
+                id: place.map(|place| MessageId { place, server: 7 }),
+                origin: "alpha-1",
+                at: "2026-01-02T03:04:05.678Z",
+                payload: Payload::Text(""),
+                via: None,
+                headers: None,
+                reply: None,
+            };
+            let items: Vec<_> = texts.iter().map(|text| Item::new(Payload::Text(text))).collect();
+            for encoding in Encoding::ALL {
+                let (mut together, mut singly) = (b"earlier".to_vec(), b"earlier".to_vec());
+                encoding.push_messages(&first, &items, &mut together);
+                for (n, item) in items.iter().enumerate() {
+                    encoding.push_message(&first.nth(n, item), &mut singly);
+                }
+                prop_assert_eq!(together, singly);
+            }
+        }
+    }
 
     fn small() -> Limits {
         Limits { max_line: 20, max_frame: 40, ..Limits::default() }

@@ -24,6 +24,7 @@ macro_rules! frames {
                 push_text(out, |out| in_one_line(out, |out| Encoding::Json.push_message(message, out)))
             },
             push: |what, out| push_text(out, |out| in_one_line(out, |out| Encoding::Json.push(what, out))),
+            run: None,
             verbatim: None,
             filter: None,
             takes_messages: true,

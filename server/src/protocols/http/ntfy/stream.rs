@@ -49,6 +49,7 @@ macro_rules! stream_format {
                     $event(reply.id.unwrap_or_default(), "open", &reply.channels.join(","), out);
                 }
             },
+            run: None,
             verbatim: None,
             filter: Some(passes),
             takes_messages: false,
