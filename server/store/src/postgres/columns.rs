@@ -1,5 +1,8 @@
 //! Rows that a transaction collects, as one array for each column, and the statements that take them. So thousands of rows are
 //! one statement.
+//!
+//! `(SELECT $1)` hides the length of an array from the planner. Otherwise a plan for one row looks cheaper than the cached
+//! generic plan, and PostgreSQL plans the statement again for each commit, which takes longer than running it.
 
 use super::connection::Values;
 
@@ -37,7 +40,7 @@ columns! {
     "WITH added AS (
         INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload,
             payload_bytes)
-        SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
+        SELECT * FROM unnest((SELECT $1::bigint[]), $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
             $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[])
         ON CONFLICT DO NOTHING RETURNING channel, place, server, seq, origin, at_ms, bytes
     )
@@ -47,13 +50,13 @@ columns! {
     FROM (SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq, max(place) AS place, count(*) AS messages,
         max(place) FILTER (WHERE server <> 0) AS write_behind, min(at_ms) AS oldest,
         sum(bytes) AS bytes FROM added GROUP BY channel) AS new
-    WHERE channel.id = new.id"
+    WHERE channel.id = new.id AND channel.id = ANY((SELECT $1)::bigint[])"
 }
 
 columns! {
     /// The keys under which messages were taken.
     Keys { channel: i64, stem: String, number: i64, count: i64, seq: i64, place: i64, server: i32, at_ms: i64 }
-    "INSERT INTO hubbub.once SELECT * FROM unnest($1::bigint[], $2::text[], $3::bigint[], $4::bigint[], $5::bigint[],
+    "INSERT INTO hubbub.once SELECT * FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bigint[], $4::bigint[], $5::bigint[],
         $6::bigint[], $7::integer[], $8::bigint[]) ON CONFLICT DO NOTHING"
 }
 

@@ -55,9 +55,11 @@ struct Collected {
 }
 
 /// A lock is written to the log. So even a commit of nothing but repeated messages waits until the replica has all before it.
+///
+/// The subquery keeps the plan cached, as in [`super::columns`]. `+ 0` keeps it from scanning the primary key for its order.
 const LOCK: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
-    WHERE name = ANY($1) ORDER BY id FOR UPDATE";
+    WHERE name = ANY((SELECT $1::text[])::text[]) ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
 const VERSIONS: &str =
     "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0) FROM hubbub.hub";
@@ -65,7 +67,7 @@ const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const SOON: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the position if `$1`, and makes the commit synchronous if `$2`. A stronger setting of the operator's stays.
-const SET_UP: &str = "SELECT (SELECT position FROM hubbub.durable_position WHERE $1 FOR UPDATE),
+const SET_UP: &str = "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
     set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
         WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)";
 
