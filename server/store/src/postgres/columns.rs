@@ -8,7 +8,7 @@ use super::connection::Values;
 
 /// Defines the arrays of a statement, in the order of its parameters.
 macro_rules! columns {
-    ($(#[$about:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:literal) => {
+    ($(#[$about:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:expr) => {
         $(#[$about])*
         #[derive(Default)]
         pub struct $name {
@@ -31,26 +31,38 @@ macro_rules! columns {
     };
 }
 
+macro_rules! add_messages {
+    ($on_conflict:literal) => {
+        concat!(
+            "WITH added AS (
+                INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload,
+                    payload_bytes)
+                SELECT * FROM unnest((SELECT $1::bigint[]), $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
+                    $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[]) ",
+            $on_conflict,
+            " RETURNING channel, place, server, seq, origin, at_ms, bytes
+            )
+            UPDATE hubbub.channel SET last_seq = greatest(last_seq, new.seq), last_place = greatest(last_place, new.place),
+                write_behind_place = greatest(write_behind_place, new.write_behind), oldest_ms = least(oldest_ms, new.oldest),
+                messages = channel.messages + new.messages, bytes = channel.bytes + new.bytes
+            FROM (SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq, max(place) AS place, count(*) AS messages,
+                max(place) FILTER (WHERE server <> 0) AS write_behind, min(at_ms) AS oldest,
+                sum(bytes) AS bytes FROM added GROUP BY channel) AS new
+            WHERE channel.id = new.id AND channel.id = ANY((SELECT $1)::bigint[])"
+        )
+    };
+}
+
+/// The statement of [`Messages`] for rows that cannot exist yet. Without speculative insertion, it is cheaper.
+pub const ADD_NEW_MESSAGES: &str = add_messages!("");
+
 columns! {
     /// New messages. One that is there already was saved before its answer was lost, and is not counted again.
     Messages {
         channel: i64, place: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32, is_json: bool, sender: String,
         headers: Option<String>, reply: Option<String>, payload: String, payload_bytes: Option<Vec<u8>>
     }
-    "WITH added AS (
-        INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes, is_json, sender, headers, reply, payload,
-            payload_bytes)
-        SELECT * FROM unnest((SELECT $1::bigint[]), $2::bigint[], $3::integer[], $4::bigint[], $5::integer[], $6::bigint[],
-            $7::integer[], $8::boolean[], $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[])
-        ON CONFLICT DO NOTHING RETURNING channel, place, server, seq, origin, at_ms, bytes
-    )
-    UPDATE hubbub.channel SET last_seq = greatest(last_seq, new.seq), last_place = greatest(last_place, new.place),
-        write_behind_place = greatest(write_behind_place, new.write_behind), oldest_ms = least(oldest_ms, new.oldest),
-        messages = channel.messages + new.messages, bytes = channel.bytes + new.bytes
-    FROM (SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq, max(place) AS place, count(*) AS messages,
-        max(place) FILTER (WHERE server <> 0) AS write_behind, min(at_ms) AS oldest,
-        sum(bytes) AS bytes FROM added GROUP BY channel) AS new
-    WHERE channel.id = new.id AND channel.id = ANY((SELECT $1)::bigint[])"
+    add_messages!("ON CONFLICT DO NOTHING")
 }
 
 columns! {

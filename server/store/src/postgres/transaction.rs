@@ -1,7 +1,7 @@
 //! One transaction in PostgreSQL. Beginning it locks the channels and reads what is needed of them. Until the commit, everything
 //! is in memory here; then it is sent at once. So a transaction takes two round trips, however much it has.
 
-use super::columns::{Counts, Keys, Messages, Wanted};
+use super::columns::{Counts, Keys, Messages, Wanted, ADD_NEW_MESSAGES};
 use super::connection::{Connection, Values};
 use super::Session;
 use crate::page::{from_columns, to_columns};
@@ -50,6 +50,8 @@ struct Known {
 #[derive(Default)]
 struct Collected {
     messages: Messages,
+    /// Whether one of the messages may be stored already.
+    may_conflict: bool,
     keys: Keys,
     counts: Counts,
 }
@@ -67,7 +69,8 @@ const CREATE: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const SOON: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the position if `$1`, and makes the commit synchronous if `$2`. A stronger setting of the operator's stays.
-const SET_UP: &str = "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
+const SET_UP: &str =
+    "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
     set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
         WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)";
 
@@ -205,8 +208,11 @@ impl<'a> PostgresTransaction<'a> {
     }
 
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
-        let Collected { messages, keys, counts } = &mut self.new;
-        let new = [messages.take(), keys.take(), counts.take()];
+        let Collected { mut messages, may_conflict, mut keys, mut counts } = std::mem::take(&mut self.new);
+        let messages = messages
+            .take()
+            .map(|(text, values)| (if may_conflict { text } else { ADD_NEW_MESSAGES }, values));
+        let new = [messages, keys.take(), counts.take()];
         new.into_iter().flatten().chain(self.later.drain(..)).collect()
     }
 
@@ -304,6 +310,8 @@ impl Transaction for PostgresTransaction<'_> {
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
         if record.server == Some(MessageId::DURABLE) && record.place > self.last_position()? {
             self.position = Some((record.place, true));
+        } else {
+            self.new.may_conflict = true;
         }
         let (origin, server) = (self.origin(record.origin)?, record.server.map_or(self.server, i32::from));
         let (is_json, payload, payload_bytes) = columns(record.payload);
