@@ -52,7 +52,7 @@ pub use log_limit::LogLimit;
 pub use matcher::PatternTree;
 pub use message::{Accepted, Committed, Item, Published, Publisher, Reach, Run, Wanted};
 pub use metadata::{Metadata, MetadataCache, Topic};
-pub use pending::{CommitReceipt, PendingCommand};
+pub use pending::{CommitReceipt, Completion, PendingCommand};
 pub use principal::{AccountId, Credential, Principal};
 pub use remote::{Remote, Share};
 pub use size::{check_size, escaped_len};

@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use hubbub_shared::refusal::Refusal;
+use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -14,24 +15,33 @@ pub struct CommitReceipt(Arc<Outcome>);
 #[derive(Default)]
 struct Outcome {
     failure: OnceLock<Refusal>,
-    on_settled: Option<OnSettled>,
+    completion: Option<Box<dyn Completion>>,
 }
 
-type OnSettled = Box<dyn FnOnce(Option<&Refusal>) + Send + Sync>;
+/// Work that depends on the outcome of a [`CommitReceipt`].
+pub trait Completion: Any + Send + Sync {
+    /// Runs when the last clone of the receipt is dropped. That can be on any thread, and under locks.
+    fn complete(self: Box<Self>, failure: Option<&Refusal>);
+}
 
 impl Drop for Outcome {
     fn drop(&mut self) {
-        if let Some(on_settled) = self.on_settled.take() {
-            on_settled(self.failure.get());
+        if let Some(completion) = self.completion.take() {
+            completion.complete(self.failure.get());
         }
     }
 }
 
 impl CommitReceipt {
-    /// Creates a receipt that calls `on_settled` with its failure, if any, when its last clone is dropped. That can be on any
-    /// thread, and under locks.
-    pub fn with_callback(on_settled: impl FnOnce(Option<&Refusal>) + Send + Sync + 'static) -> CommitReceipt {
-        CommitReceipt(Arc::new(Outcome { failure: OnceLock::new(), on_settled: Some(Box::new(on_settled)) }))
+    /// Creates a receipt that passes its outcome to `completion`.
+    pub fn with_completion(completion: impl Completion) -> CommitReceipt {
+        CommitReceipt(Arc::new(Outcome { failure: OnceLock::new(), completion: Some(Box::new(completion)) }))
+    }
+
+    /// Returns the receipt's completion, if it is a `T`.
+    pub fn completion<T: Completion>(&self) -> Option<&T> {
+        let completion: &dyn Any = self.0.completion.as_deref()?;
+        completion.downcast_ref()
     }
 
     /// Returns the first failure. It is final once the publisher has no [`PendingCommand`].

@@ -22,6 +22,7 @@ on_every_store!(
 
 const APP: Connect<'_> =
     Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
+const AWAY: Connect<'_> = Connect { id: "away", ..APP };
 const REFUSED: u8 = 0x80;
 
 fn client(hub: &Hub) -> Mqtt {
@@ -165,13 +166,43 @@ fn fail_inserts(disk: &Disk, table: &str) {
 }
 
 #[test]
+fn a_refused_message_leaves_the_retained_one_unchanged() {
+    for (topic, table, payload) in [
+        ("live", "mqtt_retained", "new"),
+        ("live", "mqtt_received", "new"),
+        ("live", "job", ""),
+        ("log", "message", "new"),
+    ] {
+        let disk = Store::Sqlite.disk().unwrap();
+        let hub = disk.hub().args(["--keep", "log=1d"]).start();
+        let mut away = AWAY.to(&hub);
+        away.subscribe(topic, 2);
+        away.leave();
+        let mut app = APP.to(&hub);
+        assert_eq!(app.publish(topic, "old", true), 0);
+
+        fail_inserts(&disk, table);
+        app.socket.send(exactly_once(topic, payload, true));
+        assert_eq!(app.expect(0x50), [0, 7, REFUSED], "{table}");
+        disk.sql("DROP TRIGGER outage");
+
+        // This commits whatever is still buffered.
+        assert!(app.publish("other", "x", true) < REFUSED);
+        let stored = format!("SELECT CAST(payload AS TEXT) FROM mqtt_retained WHERE channel = '{topic}'");
+        assert_eq!(disk.sql(&stored), ["old"], "{table}");
+        app.subscribe(topic, 0);
+        assert_eq!(app.take(), format!("{topic} old"), "{table}");
+    }
+}
+
+#[test]
 fn the_packet_id_of_a_failed_message_is_never_stored() {
     for (topic, table) in
         [("log", "message"), ("log", "mqtt_retained"), ("live", "mqtt_retained"), ("live", "job")]
     {
         let disk = Store::Sqlite.disk().unwrap();
         let hub = disk.hub().args(["--keep", "log=1d"]).start();
-        let mut away = Connect { id: "away", ..APP }.to(&hub);
+        let mut away = AWAY.to(&hub);
         away.subscribe(topic, 2);
         away.leave();
         let mut app = APP.to(&hub);
@@ -208,9 +239,57 @@ fn a_durable_message_is_not_stored_without_its_packet_id() {
     assert_eq!(stored(), ["1"]);
 }
 
+#[test]
+fn a_copy_for_a_session_is_not_stored_without_its_packet_id() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    let mut away = AWAY.to(&hub);
+    away.subscribe("live", 2);
+    away.leave();
+    let mut app = APP.to(&hub);
+    fail_inserts(&disk, "mqtt_received");
+    app.socket.send([exactly_once("live", "x", false), vec![0xe0, 0]].concat());
+    app.socket.rest();
+    disk.sql("DROP TRIGGER outage");
+
+    // The first resend is stored, and the second one is dropped.
+    let resend = |hub: &Hub| {
+        let mut app = APP.to(hub);
+        app.socket.send(exactly_once("live", "x", false));
+        assert_eq!(app.expect(0x50), [0, 7]);
+    };
+    resend(&hub);
+    hub.kill();
+    let hub = disk.hub().start();
+    resend(&hub);
+    let mut away = AWAY.to(&hub);
+    assert_eq!(away.take(), "live x");
+    away.nothing_more();
+}
+
+#[test]
+fn a_packet_id_is_not_stored_before_the_copy_for_a_connected_session() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let hub = disk.hub().start();
+    let (mut away, mut here) = (AWAY.to(&hub), Connect { id: "here", ..APP }.to(&hub));
+    assert_eq!([&mut away, &mut here].map(|reader| reader.subscribe("live", 1)), [1, 1]);
+    away.leave();
+    let mut app = APP.to(&hub);
+    disk.sql(
+        "CREATE TRIGGER outage BEFORE INSERT ON job
+        WHEN NEW.queue = (SELECT id FROM mqtt_session WHERE client_id = 'here')
+        BEGIN SELECT raise(ABORT, 'injected'); END",
+    );
+
+    app.socket.send([exactly_once("live", "x", false), vec![0xe0, 0]].concat());
+    assert_eq!(here.take(), "live x");
+    app.socket.rest();
+    assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
+}
+
 fn an_early_pubrel_does_not_overtake_its_packet_id(disk: &Disk) {
     let hub = disk.hub().args(["--keep", "log=1d"]).start();
-    let mut away = Connect { id: "away", ..APP }.to(&hub);
+    let mut away = AWAY.to(&hub);
     away.subscribe("+", 1);
     away.leave();
 
@@ -224,7 +303,7 @@ fn an_early_pubrel_does_not_overtake_its_packet_id(disk: &Disk) {
         app.expect(0x70);
     }
     assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
-    let mut away = Connect { id: "away", ..APP }.to(&hub);
+    let mut away = AWAY.to(&hub);
     assert_eq!(messages.map(|_| away.take()), ["log 1", "live 2", "log 3", "live 4"]);
 }
 
@@ -301,12 +380,14 @@ fn a_full_disk_refuses_acknowledgements_and_delivers_live() {
     wait::until("a refusal", || {
         (sensor.publish("filler", &"x".repeat(50_000), true) == REFUSED).then_some(())
     });
-    assert_eq!(sensor.publish("state", "on", true), REFUSED);
-    assert_eq!(app.take(), "state on");
+    // A short message may still fit.
+    let long = "x".repeat(200_000);
+    assert_eq!(sensor.publish("state", &long, true), REFUSED);
+    assert!(app.take() == format!("state {long}"));
 
     // Of messages that wait together, only those whose commit has failed are refused.
     let publish = |id, topic, size| packet(0x32, &[&text(topic), &[0, id, 0], &vec![b'x'; size]]);
-    sensor.socket.send([publish(1, "log", 50_000), publish(2, "live", 1)].concat());
+    sensor.socket.send([publish(1, "log", long.len()), publish(2, "live", 1)].concat());
     assert_eq!([sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == REFUSED), [true, false]);
 
     std::fs::remove_file(ballast).unwrap();
@@ -320,7 +401,7 @@ fn outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Cluster, Postg
     let url = database.database();
     let cluster = Cluster::with(2, move |_, builder| configure(builder).args(["--store", &url]));
     cluster.wait_joined();
-    let (mut app, mut away) = (APP.to(cluster.hub(0)), Connect { id: "away", ..APP }.to(cluster.hub(0)));
+    let (mut app, mut away) = (APP.to(cluster.hub(0)), AWAY.to(cluster.hub(0)));
     assert_eq!([app.subscribe("a", 1), away.subscribe("b", 1)], [1, 1]);
     away.leave();
     // This commits the end of the other connection, and brings both indexes up to date.

@@ -44,6 +44,8 @@ pub struct Run {
     pub targets: Vec<Target>,
     /// Set if the publisher waits for the commit.
     pub hold: Option<Hold>,
+    /// Stores the publisher's QoS 2 packet ids in the same transaction. Nothing is queued if its session was taken over.
+    pub packet_ids: Option<(Fence, Vec<Change>)>,
 }
 
 impl Run {
@@ -55,7 +57,7 @@ impl Run {
         hold: Option<Hold>,
     ) -> Run {
         let messages = messages.iter().map(|(id, terms, item)| (*id, *terms, item.to_message())).collect();
-        Run { channel: channel.to_owned(), messages, targets, hold }
+        Run { channel: channel.to_owned(), messages, targets, hold, packet_ids: None }
     }
 }
 

@@ -11,6 +11,7 @@ mod hold;
 mod index;
 mod message;
 mod packet;
+mod packet_ids;
 mod queue;
 mod quota;
 mod read;

@@ -2,25 +2,30 @@
 //!
 //! Updates take effect in the cache at once. One task saves them, coalesced by channel, and reads what other servers have
 //! changed. Without a store, the cache is all there is.
+//!
+//! An update whose publisher waits for an acknowledgement is *staged* until the other commits of its message have succeeded, and
+//! only then saved. It is rolled back if its publisher is refused.
 
-use super::message::Terms;
-use super::quota::{self, Usage};
+mod cache;
+
+use super::packet_ids::PacketIds;
+use super::quota;
 use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
+use cache::{size, Cache, Cached};
 use event_listener::Event;
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Client, Now, PendingCommand};
+use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_shared::message::Message;
 use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::retained::{self, Retained, Update};
-use hubbub_store::repository::FeedCursor;
+use hubbub_store::repository::retained::{self, Update};
+use hubbub_store::repository::{sessions, FeedCursor};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::future::Future;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -33,88 +38,66 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_BLIND_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
-/// The memory of a cached message beside its channel and content, in bytes. A guess.
-const OVERHEAD: usize = 128;
 /// The rows that are applied to the cache in one turn. A guess at half a millisecond.
 const ROWS_PER_TURN: usize = 500;
-
-/// A retained message.
-pub struct Cached {
-    /// Its content.
-    pub draft: Message<'static>,
-    /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
-    pub expires_ms: i64,
-    owner: Tenant,
-}
-
-impl Cached {
-    fn new(draft: Message<'static>, owner: Tenant) -> Arc<Cached> {
-        Arc::new(Cached { expires_ms: Terms::of(draft.headers.as_json()).expires_ms, draft, owner })
-    }
-
-    fn from_row(row: Retained) -> Arc<Cached> {
-        Cached::new(row.message, Tenant::parse(&row.owner).unwrap_or_default())
-    }
-
-    fn to_row(&self) -> Retained {
-        Retained {
-            owner: self.owner.to_string(),
-            expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
-            message: self.draft.clone(),
-        }
-    }
-}
-
-fn size(channel: &str, draft: &Message<'_>) -> usize {
-    OVERHEAD + channel.len() + draft.bytes()
-}
 
 /// The retained messages of the hub, as this server knows them.
 pub struct RetainedStore {
     server: Arc<Server>,
     state: Mutex<State>,
     wake: Event,
+    /// Notified when an update is no longer staged.
+    unstaged: Event,
     /// Makes the other servers save their buffers. Set once the task runs.
     barrier: OnceLock<Arc<Barrier>>,
 }
 
 #[derive(Default)]
 struct State {
-    messages: BTreeMap<Arc<str>, Arc<Cached>>,
-    expiries: BTreeSet<(i64, Arc<str>)>,
-    usage: Usage,
-    /// The channels whose cached state is not in the database, and when they were updated.
-    unsaved: HashMap<Arc<str>, Instant>,
+    cache: Cache,
+    /// The numbers of the updates that must not be saved yet.
+    staged: BTreeSet<u64>,
     save_at: Option<Instant>,
-    is_saving: bool,
-    /// The publishers that wait for the next commit.
-    holds: Vec<PendingCommand>,
+    /// The updates whose publishers wait for the next commit.
+    awaited: Vec<Awaited>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
     waiters: Vec<oneshot::Sender<()>>,
     cannot_write: bool,
     cannot_read: bool,
 }
 
-impl State {
-    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
-        if let Some(old) = self.messages.remove(channel) {
-            self.usage.remove(old.owner, size(channel, &old.draft));
-            self.expiries.remove(&(old.expires_ms, channel.clone()));
-        }
-        if let Some(new) = message {
-            self.usage.add(new.owner, size(channel, &new.draft));
-            if new.expires_ms < i64::MAX {
-                self.expiries.insert((new.expires_ms, channel.clone()));
-            }
-            self.messages.insert(channel.clone(), new);
-        }
-    }
+/// An update whose publisher waits until it is on disk.
+struct Awaited {
+    channel: Arc<str>,
+    number: u64,
+    publisher: PendingCommand,
+}
 
-    /// Applies a row of the database, unless a newer update is buffered.
-    fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
-        if !self.unsaved.contains_key(channel) {
-            self.put(channel, message);
+/// An update that waits for the other commits of its message.
+struct Staged(Arc<RetainedStore>, Awaited);
+
+impl Completion for Staged {
+    fn complete(self: Box<Self>, failure: Option<&Refusal>) {
+        let Staged(store, update) = *self;
+        let mut state = store.state.lock();
+        state.staged.remove(&update.number);
+        if let Some(refusal) = failure {
+            state.refuse(&update, refusal);
+        } else if store.barrier.get().is_none() {
+            state.cache.commit(&update.channel, update.number);
+        } else {
+            state.awaited.push(update);
+            state.save_within(Duration::ZERO, Instant::now());
+            store.wake.notify(1);
         }
+        store.unstaged.notify(usize::MAX);
+    }
+}
+
+impl State {
+    fn refuse(&mut self, update: &Awaited, refusal: &Refusal) {
+        self.cache.roll_back(&update.channel, update.number);
+        update.publisher.fail(refusal);
     }
 
     fn save_within(&mut self, delay: Duration, now: Instant) -> bool {
@@ -139,6 +122,7 @@ impl RetainedStore {
             server: server.clone(),
             state: Mutex::default(),
             wake: Event::new(),
+            unstaged: Event::new(),
             barrier: OnceLock::new(),
         })
     }
@@ -146,7 +130,7 @@ impl RetainedStore {
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
     pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), Refusal> {
         let mut task = Task {
-            cache: self.clone(),
+            retained: self.clone(),
             engine: engine.clone(),
             cursor: FeedCursor::default(),
             saved_ms: 0,
@@ -155,9 +139,8 @@ impl RetainedStore {
         task.refresh().await?;
 
         let this = self.clone();
-        let _ = self
-            .barrier
-            .set(Barrier::start("mqtt-retained", &self.server.cluster, writer, move || this.flush()));
+        let flush = move || this.clone().flush_staged();
+        let _ = self.barrier.set(Barrier::start("mqtt-retained", &self.server.cluster, writer, flush));
         rt::spawn(task.run());
         Ok(())
     }
@@ -166,7 +149,7 @@ impl RetainedStore {
     pub fn next(&self, prefix: &str, after: &str) -> Option<(Arc<str>, Arc<Cached>)> {
         let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let state = self.state.lock();
-        let (channel, message) = state.messages.range::<str, _>((from, Bound::Unbounded)).next()?;
+        let (channel, message) = state.cache.messages.range::<str, _>((from, Bound::Unbounded)).next()?;
         channel.starts_with(prefix).then(|| (channel.clone(), message.clone()))
     }
 
@@ -180,37 +163,44 @@ impl RetainedStore {
             return Err(Refusal::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
         }
         let state = self.state.lock();
-        let replaced = state.messages.get(channel).filter(|old| old.owner == owner);
+        let replaced = state.cache.messages.get(channel).filter(|old| old.owner == owner);
         let growth = size(channel, draft).saturating_sub(replaced.map_or(0, |old| size(channel, &old.draft)));
         if growth == 0 || draft.payload.get().is_empty() {
             return Ok(());
         }
         let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
-        state.usage.check(owner, growth, capacity, "retained messages")
+        state.cache.usage.check(owner, growth, capacity, "retained messages")
     }
 
-    /// Retains a message that passed [`RetainedStore::check`]. An empty one deletes the retained message.
-    ///
-    /// `publisher` is held until the update is on disk. Without one, it is written behind.
-    pub fn set(&self, owner: Tenant, channel: &str, draft: Message<'_>, publisher: Option<PendingCommand>) {
-        let message = (!draft.payload.get().is_empty()).then(|| Cached::new(draft.into_owned(), owner));
-        let (channel, now, mut state) = (Arc::from(channel), Instant::now(), self.state.lock());
-        let is_blind = message.is_none() && !state.messages.contains_key(&channel);
-        state.put(&channel, message);
+    /// Retains a message that passed [`RetainedStore::check`], and writes it behind. An empty one deletes the retained message.
+    pub fn set(&self, owner: Tenant, channel: &str, draft: Message<'_>) {
+        let (channel, message) = (Arc::from(channel), retain(draft, owner));
+        let mut state = self.state.lock();
+        let is_blind = message.is_none() && !state.cache.messages.contains_key(&channel);
         if self.barrier.get().is_none() {
-            return;
+            state.cache.put_stored(&channel, message);
+        } else if !is_blind || state.cache.unsaved().len() < MAX_BLIND_DELETIONS {
+            state.cache.replace(&channel, message);
+            if state.save_within(WRITE_BEHIND, Instant::now()) {
+                self.wake.notify(1);
+            }
         }
+    }
 
-        if is_blind && state.unsaved.len() >= MAX_BLIND_DELETIONS {
-            let refusal = Refusal::new(Code::Storage, "the database does not keep up with retained messages");
-            return publisher.map_or((), |publisher| publisher.fail(&refusal));
-        }
-        state.unsaved.insert(channel, now);
-        let delay = if publisher.is_some() { Duration::ZERO } else { WRITE_BEHIND };
-        state.holds.extend(publisher);
-        if state.save_within(delay, now) {
-            self.wake.notify(1);
-        }
+    /// Like [`RetainedStore::set`], but holds `publisher` until the update is on disk or rolled back. Returns the receipt to
+    /// publish the message with.
+    pub fn stage(
+        self: &Arc<Self>,
+        owner: Tenant,
+        channel: &str,
+        draft: Message<'_>,
+        publisher: PendingCommand,
+    ) -> CommitReceipt {
+        let (channel, message) = (Arc::from(channel), retain(draft, owner));
+        let mut state = self.state.lock();
+        let number = state.cache.push(&channel, message);
+        state.staged.insert(number);
+        CommitReceipt::with_completion(Staged(self.clone(), Awaited { channel, number, publisher }))
     }
 
     /// Blocks a client's acknowledgements until the cache has every update that any server has accepted so far.
@@ -236,23 +226,41 @@ impl RetainedStore {
         });
     }
 
-    /// Saves the buffered updates, unless the database is failing.
-    pub fn flush(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut state = self.state.lock();
-        let is_needed = (state.is_saving || !state.unsaved.is_empty()) && !state.cannot_write;
-        let saved = is_needed.then(|| state.add_waiter());
-        self.wake.notify(usize::from(is_needed));
-        async move {
-            if let Some(saved) = saved {
-                let _ = saved.await;
+    /// Saves the buffered updates that are not staged, unless the database is failing.
+    pub async fn flush(&self) {
+        let saved = {
+            let mut state = self.state.lock();
+            if state.cache.unsaved().len() == 0 || state.cannot_write {
+                return;
             }
-        }
+            state.add_waiter()
+        };
+        self.wake.notify(1);
+        let _ = saved.await;
     }
+
+    /// Like [`RetainedStore::flush`], but includes the updates that are staged now.
+    async fn flush_staged(self: Arc<Self>) {
+        let last = self.state.lock().staged.last().copied();
+        loop {
+            let unstaged = self.unstaged.listen();
+            if self.state.lock().staged.first().is_none_or(|first| Some(*first) > last) {
+                break;
+            }
+            unstaged.await;
+        }
+        self.flush().await;
+    }
+}
+
+/// Returns the state of a channel after a retained message.
+fn retain(draft: Message<'_>, owner: Tenant) -> Option<Arc<Cached>> {
+    (!draft.payload.get().is_empty()).then(|| Cached::new(draft.into_owned(), owner))
 }
 
 /// Keeps the cache and the database consistent. Saves and refreshes never overlap.
 struct Task {
-    cache: Arc<RetainedStore>,
+    retained: Arc<RetainedStore>,
     engine: Engine,
     /// The version of the table that the cache reflects.
     cursor: FeedCursor,
@@ -264,13 +272,13 @@ struct Task {
 
 impl Task {
     async fn run(mut self) {
-        let cache = self.cache.clone();
+        let retained = self.retained.clone();
         let (mut poller, mut is_stale) = (Poller::new(&self.engine, Hint::Retained), false);
         loop {
-            let (woken, now) = (cache.wake.listen(), Now::read());
+            let (woken, now) = (retained.wake.listen(), Now::read());
             self.expire(now);
             let (waiters, is_due) = {
-                let mut state = cache.state.lock();
+                let mut state = retained.state.lock();
                 let is_awaited = !state.waiters.is_empty() && !state.cannot_write;
                 let is_due = state.save_at.is_some_and(|at| is_awaited || at <= now.instant);
                 (std::mem::take(&mut state.waiters), is_due)
@@ -281,38 +289,38 @@ impl Task {
             }
             if !waiters.is_empty() || is_stale {
                 let refreshed = self.refresh().await;
-                cache.state.lock().cannot_read = refreshed.is_err();
+                retained.state.lock().cannot_read = refreshed.is_err();
             }
             drop(waiters);
 
-            let save_at = cache.state.lock().save_at;
+            let save_at = retained.state.lock().save_at;
             is_stale = poller.wait(save_at, woken).await.is_some();
         }
     }
 
     /// Drops expired messages from the cache, and schedules the deletion of their rows.
     fn expire(&mut self, now: Now) {
-        let mut state = self.cache.state.lock();
-        while let Some((_, channel)) = state.expiries.first().filter(|first| first.0 <= now.unix_ms).cloned()
-        {
-            state.put(&channel, None);
+        let mut state = self.retained.state.lock();
+        if state.cache.expire(now.unix_ms) {
             state.save_within(WRITE_BEHIND, now.instant);
             self.has_expired = true;
         }
     }
 
-    /// Commits the buffered updates. After a failure they stay buffered, and their publishers are refused.
+    /// Commits the buffered updates. After a failure, the awaited ones are refused, and the others stay buffered.
     async fn save(&mut self) {
-        let (cache, store) = (&self.cache, &self.engine.store);
-        let (updates, holds) = {
-            let state = &mut *cache.state.lock();
-            (state.save_at, state.is_saving) = (None, true);
-            let updates = state.unsaved.drain().map(|(channel, at)| {
-                let message = state.messages.get(&channel).cloned();
-                (channel, message, at)
+        let (retained, store) = (&self.retained, &self.engine.store);
+        let (updates, awaited) = {
+            let state = &mut *retained.state.lock();
+            state.save_at = None;
+            let updates = state.cache.unsaved().filter_map(|(channel, updates)| {
+                let latest = updates.iter().rfind(|update| !state.staged.contains(&update.number))?;
+                Some((channel.clone(), latest.clone()))
             });
-            (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.holds))
+            (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.awaited))
         };
+        let packet_ids = awaited.iter().filter_map(|update| PacketIds::of(update.publisher.receipt()));
+        let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
 
         let has_expired = self.has_expired && store.may_expire();
         let (batch, not_before_ms) = (updates.clone(), self.saved_ms);
@@ -320,22 +328,26 @@ impl Task {
             if has_expired {
                 retained::delete_expired(sql)?;
             }
-            let updates = batch.iter().map(|(channel, message, at)| Update {
+            for (fence, changes) in &packet_ids {
+                sessions::apply(sql, *fence, changes)?;
+            }
+            let updates = batch.iter().map(|(channel, update)| Update {
                 channel,
-                message: message.as_deref().map(Cached::to_row),
-                at: *at,
+                message: update.message.as_deref().map(Cached::to_row),
+                at: update.at,
             });
             retained::save(sql, &updates.collect::<Vec<_>>(), not_before_ms)
         };
         let saved =
-            if holds.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
+            if awaited.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
 
-        let mut state = cache.state.lock();
-        (state.is_saving, state.cannot_write) = (false, saved.is_err());
+        let mut state = retained.state.lock();
+        state.cannot_write = saved.is_err();
         match saved {
             Ok(saved) => {
+                updates.iter().for_each(|(channel, update)| state.cache.commit(channel, update.number));
                 for (channel, winner) in saved.superseded {
-                    state.put_stored(&channel.into(), winner.map(Cached::from_row));
+                    state.cache.put_stored(&channel.into(), winner.map(Cached::from_row));
                 }
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
@@ -345,11 +357,8 @@ impl Task {
                 self.engine.hints.announce(Hint::Retained);
             }
             Err(refusal) => {
-                for (channel, _, at) in updates.iter() {
-                    state.unsaved.entry(channel.clone()).or_insert(*at);
-                }
+                awaited.iter().for_each(|update| state.refuse(update, &refusal));
                 state.save_within(POLL_INTERVAL, Instant::now());
-                holds.iter().for_each(|hold| hold.fail(&refusal));
             }
         }
     }
@@ -365,14 +374,16 @@ impl Task {
 
         let deleted: Vec<Arc<str>> = if changes.is_snapshot {
             let stored: HashSet<_> = changes.rows.iter().map(|(channel, _)| channel).collect();
-            self.cache.state.lock().messages.keys().filter(|known| !stored.contains(known)).cloned().collect()
+            let cache = &self.retained.state.lock().cache;
+            let known = cache.messages.keys().chain(cache.unsaved().map(|(channel, _)| channel));
+            known.filter(|known| !stored.contains(known)).cloned().collect()
         } else {
             changes.deleted.into_iter().map(Arc::from).collect()
         };
         let deletions = deleted.into_iter().map(|channel| (channel, None));
         let rows = changes.rows.into_iter().map(|(channel, message)| (channel, Some(message)));
         for (count, (channel, message)) in (1..).zip(deletions.chain(rows)) {
-            self.cache.state.lock().put_stored(&channel, message);
+            self.retained.state.lock().cache.put_stored(&channel, message);
             if count % ROWS_PER_TURN == 0 {
                 rt::turn_of_long_work().await;
             }

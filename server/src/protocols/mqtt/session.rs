@@ -119,7 +119,7 @@ impl Link {
     }
 
     /// Takes the changes that the stored queue lacks. New entries are included only if `adds`.
-    pub fn take_progress(&mut self, adds: bool) -> Progress {
+    fn take_progress(&mut self, adds: bool) -> Progress {
         let mut progress = Progress { remove: std::mem::take(&mut self.delivered), ..Progress::default() };
         for entry in self.queue.entries() {
             if !entry.is_stored && adds {
@@ -300,7 +300,9 @@ impl Session {
             Some(Acked::Released(entry)) => {
                 entry.release_hold();
                 entry.is_dirty = true;
-                self.save_by(link, batch.now.instant + WRITE_BEHIND);
+                // Until this is saved, a crash makes the client receive a stored message twice.
+                let delay = if entry.is_stored { ACK_WAIT } else { WRITE_BEHIND };
+                self.save_by(link, batch.now.instant + delay);
             }
             None => {}
         }
@@ -312,7 +314,7 @@ impl Session {
     /// While the database `is_failing`, messages stay in memory, and their publishers wait for the client.
     pub fn save(&self, is_failing: bool, batch: &mut Batch) {
         let (now, mut state) = (batch.now.instant, self.state.lock());
-        let (Some(link), Some(fence)) = (&mut state.link, self.fence) else { return };
+        let Some(link) = &mut state.link else { return };
         if link.save_at.take_if(|at| *at <= now).is_none() {
             return;
         }
@@ -325,13 +327,27 @@ impl Session {
         }
 
         let next = link.queue.entries().filter_map(|entry| entry.store_at).min();
-        let progress = link.take_progress(next.is_some_and(|at| at <= now));
-        if !progress.is_empty() {
-            batch.worked(progress.add.iter().map(Entry::bytes).sum());
-            self.buffer.push(Write::Progress(fence, progress), now);
-        }
+        self.push_progress(link, next.is_some_and(|at| at <= now), batch);
         if let Some(next) = next.filter(|at| *at > now) {
             self.save_by(link, next);
+        }
+    }
+
+    /// Passes all progress to the buffer, including the messages that are not due.
+    pub fn save_all(&self, batch: &mut Batch) {
+        if let Some(link) = &mut self.state.lock().link {
+            batch.worked(link.queue.entries().count());
+            self.push_progress(link, true, batch);
+        }
+    }
+
+    /// Passes the changes that the stored queue lacks to the buffer. New entries are included only if `adds`.
+    pub fn push_progress(&self, link: &mut Link, adds: bool, batch: &mut Batch) {
+        let Some(fence) = self.fence else { return };
+        let progress = link.take_progress(adds);
+        if !progress.is_empty() {
+            batch.worked(progress.add.iter().map(Entry::bytes).sum());
+            self.buffer.push(Write::Progress(fence, progress), batch.now.instant);
         }
     }
 

@@ -423,10 +423,8 @@ impl Mqtt {
 
         let mut state = session.state.lock();
         if let (Some(mut link), Some(fence)) = (state.link.take(), session.fence) {
-            let (progress, expiry_s) = (link.take_progress(true), state.expiry_s);
-            if !progress.is_empty() {
-                self.buffer.push(Write::Progress(fence, progress), now);
-            }
+            session.push_progress(&mut link, true, batch);
+            let expiry_s = state.expiry_s;
             let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
                 (pending.will.delay_s, serde_json::to_string(&pending).expect("a will serializes to JSON"))
             });

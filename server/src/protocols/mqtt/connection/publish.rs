@@ -1,9 +1,9 @@
 //! The messages that an MQTT client publishes: collects them into runs, retains them, and notes their acknowledgements.
 
-use super::super::buffer::Write;
 use super::super::message;
 use super::super::packet::reason::*;
 use super::super::packet::*;
+use super::super::packet_ids::PacketIds;
 use super::super::read::{check_topic, Message};
 use super::{Answer, Connection, Messages, MAX_ALIASES};
 use crate::operations::{Run, Server};
@@ -12,9 +12,8 @@ use hubbub_hub::check_size;
 use hubbub_hub::{Batch, CommitReceipt, PendingCommand, Published};
 use hubbub_shared::limits::MAX_CHANNEL_BYTES;
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::sessions::{Change, PACKET_BYTES};
+use hubbub_store::repository::sessions::PACKET_BYTES;
 use std::borrow::Cow;
-use std::time::Instant;
 
 /// The unreleased packet ids that a persistent session may have even while its quota is used up. A guess at a usual window.
 const UNCHARGED_PACKETS: usize = 64;
@@ -82,11 +81,13 @@ impl Connection {
                 let (retained, owner) = (&self.mqtt.retained, self.client.tenant());
                 retained.check(owner, run.channel(), &draft).and_then(|()| {
                     run.drafts.push(draft.clone());
-                    let receipt = self.store_packet_ids(run, acks, receipt, true, batch);
-                    let published = self.publish_run(run, receipt.as_ref(), server, batch)?;
-                    let hold = |receipt| PendingCommand::with_receipt(&self.client, Some(receipt));
-                    retained.set(owner, run.channel(), draft, receipt.as_ref().map(hold));
-                    Ok(published)
+                    let Some(receipt) = self.track_packet_ids(acks, receipt) else {
+                        let published = self.publish_run(run, None, server, batch);
+                        return published.inspect(|_| retained.set(owner, run.channel(), draft));
+                    };
+                    let publisher = PendingCommand::with_receipt(&self.client, Some(&receipt));
+                    let staged = retained.stage(owner, run.channel(), draft, publisher);
+                    self.publish_run(run, Some(&staged), server, batch)
                 })
             }
             Ok(draft) => {
@@ -110,7 +111,7 @@ impl Connection {
             return Ok(());
         }
         let Messages { run, acks, receipt } = messages;
-        let receipt = self.store_packet_ids(run, acks, receipt, false, batch);
+        let receipt = self.track_packet_ids(acks, receipt);
         let published = self.publish_run(run, receipt.as_ref(), server, batch);
         self.published(published, messages, batch)
     }
@@ -124,6 +125,9 @@ impl Connection {
         server: &Server,
         batch: &mut Batch,
     ) -> Result<Option<Published>, Refusal> {
+        run.session = PacketIds::of(receipt)
+            .filter(|_| run.is_durable() && !self.mqtt.has_absent_group(run.channel(), batch))
+            .map(PacketIds::claim);
         let published = run.publish(true, receipt, &self.caller, server, batch);
         if let (Err(refusal), Some(receipt)) = (&published, receipt) {
             receipt.fail(refusal);
@@ -131,43 +135,11 @@ impl Connection {
         published
     }
 
-    /// Arranges that a persistent session stores the QoS 2 packet ids of a run only if the run is accepted, even if the
-    /// connection ends first. Returns the receipt to publish with, whose failure is passed on to `answer`.
-    ///
-    /// If one transaction has everything that the run writes, it has the ids too. Otherwise they follow the last commit, so that
-    /// a failure can duplicate a message but not lose it.
+    /// Returns the receipt to publish a run with, if any of its messages wants an answer.
     #[inline]
-    fn store_packet_ids(
-        &self,
-        run: &mut Run<'_>,
-        acks: &[(u8, u16)],
-        answer: &Option<CommitReceipt>,
-        is_retained: bool,
-        batch: &mut Batch,
-    ) -> Option<CommitReceipt> {
-        let answer = answer.clone()?;
-        let packets = || acks.iter().filter(|(kind, _)| *kind == PUBREC).map(|(_, packet)| *packet);
-        let Some(fence) = self.session.fence.filter(|_| packets().next().is_some()) else {
-            return Some(answer);
-        };
-        let is_atomic = run.is_durable() && !is_retained && !self.mqtt.has_absent_group(run.channel(), batch);
-        run.session = is_atomic.then(|| (fence, packets().map(Change::Receive).collect()));
-
-        let (key, buffer, is_v5) = (self.session.key, self.session.buffer.clone(), self.wire.is_v5);
-        let (packets, pending): (Vec<_>, _) = (packets().collect(), PendingCommand::new(&self.client));
-        Some(CommitReceipt::with_callback(move |failure| {
-            if let Some(refusal) = failure {
-                answer.fail(refusal);
-            }
-            let change = match failure {
-                None if !is_atomic => Change::Receive,
-                // A client that gets a refusal reuses the ids, which an in-doubt commit may have stored. Any other one resends.
-                Some(_) if is_atomic && is_v5 && pending.client().outbox.is_open() => Change::Release,
-                _ => return,
-            };
-            let changes = packets.into_iter().map(change).collect();
-            buffer.push(Write::Change(key, fence, changes, Some(pending)), Instant::now());
-        }))
+    fn track_packet_ids(&self, acks: &[(u8, u16)], answer: &Option<CommitReceipt>) -> Option<CommitReceipt> {
+        let packets = acks.iter().filter(|(kind, _)| *kind == PUBREC).map(|(_, packet)| *packet);
+        Some(PacketIds::track(packets, &self.session, self.wire.is_v5, answer.as_ref()?))
     }
 
     /// Notes the answers to a run, and empties it.

@@ -32,6 +32,13 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
     for (write, payloads) in writes.iter().zip(&payloads) {
         match write {
             Write::Enqueue(run) => {
+                if let Some((fence, changes)) = &run.packet_ids {
+                    // The new connection has not loaded these packet ids, so it publishes the messages when they are resent.
+                    if !sessions::apply(sql, *fence, changes)? {
+                        fenced.insert(fence.token);
+                        continue;
+                    }
+                }
                 for target in &run.targets {
                     let filter = &target.route().filter;
                     for ((id, terms, draft), payload) in run.messages.iter().zip(payloads) {

@@ -5,6 +5,7 @@ use super::super::filter::NO_LOCAL;
 use super::super::hold::{Hold, Waiter};
 use super::super::index::{Index, Stored, Target};
 use super::super::message::Terms;
+use super::super::packet_ids::PacketIds;
 use super::super::queue::Entry;
 use super::super::quota;
 use super::super::record::Key;
@@ -184,6 +185,11 @@ impl Mqtt {
         let deadline = batch.now.instant + self.timeout();
         let hold = || waiter.as_ref().map(|waiter| Hold::new(waiter, deadline));
 
+        // The history of a durable channel and the jobs of groups have transactions of their own.
+        let is_only_write = run.first_id.position().is_none() && batch.matched_groups == 0;
+        let packet_ids = || PacketIds::of(run.receipt).filter(|_| is_only_write);
+        let mut connected = Vec::new();
+
         targets.retain(|target| {
             let (stored, filter) = (&target.session, &target.route().filter);
             let Some(session) = self.connection_of(stored.key, stored.fence.session) else { return true };
@@ -197,11 +203,14 @@ impl Mqtt {
                         Entry { hold: hold(), ..Entry::new((*id, filter.number), filter.delivery(terms)) };
                     session.deliver(&mut state, entry, run.channel, item, batch);
                 }
+                connected.extend(packet_ids().map(|_| session.clone()));
             }
             false
         });
         let absent = targets.iter().filter(|target| !self.is_elsewhere(&target.session)).count();
-        if targets.is_empty() || messages.is_empty() {
+        // Copies that were sent at once are usually acknowledged before they are stored.
+        let must_store = !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
+        if !must_store || messages.is_empty() {
             return absent as u64;
         }
 
@@ -211,13 +220,16 @@ impl Mqtt {
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
             let refusal =
                 Refusal::new(Code::Storage, "the database does not keep up with persistent sessions");
-            self.log(&targets[0].session.name, &refusal, batch);
+            self.log(targets.first().map_or("", |target| &target.session.name), &refusal, batch);
             return 0;
         }
 
         batch.worked(messages.iter().map(|(.., item)| STORED / 4 + item.payload.len()).sum());
         let is_urgent = hold.is_some() || absent < targets.len();
-        let write = Write::Enqueue(Run::new(run.channel, &messages, targets, hold));
+        // A resent message is dropped once its id is stored, so the copies in memory must not be committed later than that.
+        connected.iter().for_each(|session| session.save_all(batch));
+        let packet_ids = packet_ids().map(PacketIds::claim);
+        let write = Write::Enqueue(Run { packet_ids, ..Run::new(run.channel, &messages, targets, hold) });
         self.buffer.push(write, batch.now.instant + if is_urgent { Duration::ZERO } else { LINGER });
         absent as u64
     }

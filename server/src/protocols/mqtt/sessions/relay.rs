@@ -27,7 +27,7 @@ pub(super) struct Relayed {
 
 impl Mqtt {
     /// Sends a run that could not be committed to the servers where its targets are connected, and removes these targets.
-    pub(super) fn relay(&self, Run { channel, messages, targets, hold }: &mut Run) {
+    pub(super) fn relay(&self, Run { channel, messages, targets, hold, .. }: &mut Run) {
         targets.retain(|target| {
             let (session, filter) = (&target.session, &target.route().filter);
             let Some(holder) = session.holder.clone().filter(|_| self.is_elsewhere(session)) else {

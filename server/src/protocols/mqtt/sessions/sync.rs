@@ -3,7 +3,7 @@
 use super::super::buffer::Write;
 use super::super::filter::{Filter, Parsed};
 use super::super::hold::Hold;
-use super::super::index::{filter_bytes, Index, Stored, StoredRoute, SESSION_BYTES};
+use super::super::index::{filter_bytes, Index, Stored, StoredRoute, Target, SESSION_BYTES};
 use super::super::message::format;
 use super::super::queue::Entry;
 use super::super::record::Key;
@@ -169,7 +169,8 @@ impl Task {
             // A connected session survives a crash without an fsync. It is only the power that may fail.
             let needs_fsync = writes.iter().any(|write| match write {
                 Write::Enqueue(run) => {
-                    run.hold.is_some() && run.targets.iter().any(|target| !mqtt.is_elsewhere(&target.session))
+                    let is_absent = |target: &Target| !mqtt.is_elsewhere(&target.session);
+                    run.packet_ids.is_some() || run.hold.is_some() && run.targets.iter().any(is_absent)
                 }
                 Write::Progress(..) => false,
                 Write::Change(.., hold) => hold.is_some(),
@@ -198,7 +199,9 @@ impl Task {
         for write in writes {
             match write {
                 Write::Enqueue(run) => {
-                    run.hold.inspect(Hold::release);
+                    if run.packet_ids.is_none_or(|(fence, _)| !fenced.contains(&fence.token)) {
+                        run.hold.inspect(Hold::release);
+                    }
                     is_news |= run.targets.iter().any(|target| target.session.holder.is_some());
                 }
                 Write::Progress(_, progress) => progress.add.iter().for_each(Entry::release_hold),
@@ -230,7 +233,8 @@ impl Task {
             let is_kept = match &mut write {
                 Write::Enqueue(run) => {
                     mqtt.relay(run);
-                    if let Some(hold) = run.hold.as_ref().filter(|_| run.targets.is_empty()) {
+                    let is_complete = run.targets.is_empty() && run.packet_ids.is_none();
+                    if let Some(hold) = run.hold.as_ref().filter(|_| is_complete) {
                         // Each relayed copy has a hold of its own.
                         hold.release();
                     }

@@ -78,7 +78,7 @@ impl Mqtt {
         };
         let receipt = publish().inspect_err(|refusal| self.log(&name, refusal, batch)).ok()?;
         if is_retained {
-            self.retained.set(owner, &channel, draft, None);
+            self.retained.set(owner, &channel, draft);
         }
         Some(receipt)
     }

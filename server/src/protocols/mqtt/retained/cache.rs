@@ -1,0 +1,193 @@
+//! The retained messages in memory: what the database has, overlaid with the updates that it lacks. Pure.
+
+use super::super::message::Terms;
+use super::super::quota::Usage;
+use hubbub_hub::quota::Tenant;
+use hubbub_shared::message::Message;
+use hubbub_store::repository::retained::Retained;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The memory of a cached message beside its channel and content, in bytes. A guess.
+const OVERHEAD: usize = 128;
+
+/// A retained message.
+pub struct Cached {
+    /// Its content.
+    pub draft: Message<'static>,
+    /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
+    pub expires_ms: i64,
+    pub(super) owner: Tenant,
+}
+
+impl Cached {
+    /// Wraps a message that is charged to `owner`.
+    pub(super) fn new(draft: Message<'static>, owner: Tenant) -> Arc<Cached> {
+        Arc::new(Cached { expires_ms: Terms::of(draft.headers.as_json()).expires_ms, draft, owner })
+    }
+
+    pub(super) fn from_row(row: Retained) -> Arc<Cached> {
+        Cached::new(row.message, Tenant::parse(&row.owner).unwrap_or_default())
+    }
+
+    pub(super) fn to_row(&self) -> Retained {
+        Retained {
+            owner: self.owner.to_string(),
+            expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
+            message: self.draft.clone(),
+        }
+    }
+}
+
+/// Returns the bytes that a message is charged.
+pub fn size(channel: &str, draft: &Message<'_>) -> usize {
+    OVERHEAD + channel.len() + draft.bytes()
+}
+
+/// A new state of a channel that the database lacks.
+#[derive(Clone)]
+pub struct Buffered {
+    /// Its position among the updates of all channels.
+    pub number: u64,
+    /// The message, or `None` for a deletion.
+    pub message: Option<Arc<Cached>>,
+    /// When it was published.
+    pub at: Instant,
+}
+
+/// The cache.
+#[derive(Default)]
+pub struct Cache {
+    /// The latest state of each channel.
+    pub messages: BTreeMap<Arc<str>, Arc<Cached>>,
+    /// The bytes of `messages` that each tenant holds.
+    pub usage: Usage,
+    expiries: BTreeSet<(i64, Arc<str>)>,
+    unsaved: HashMap<Arc<str>, Unsaved>,
+    last_number: u64,
+}
+
+struct Unsaved {
+    /// The state that applies again if all `updates` are rolled back.
+    stored: Option<Arc<Cached>>,
+    /// At least one, oldest first.
+    updates: Vec<Buffered>,
+}
+
+impl Cache {
+    /// Returns the channels that have buffered updates, each with these, oldest first.
+    pub fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[Buffered])> {
+        self.unsaved.iter().map(|(channel, unsaved)| (channel, &unsaved.updates[..]))
+    }
+
+    /// Applies an update that may be rolled back, and returns its number.
+    pub fn push(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) -> u64 {
+        self.last_number += 1;
+        let update = Buffered { number: self.last_number, message: message.clone(), at: Instant::now() };
+        let stored = self.put(channel, message);
+        let create = || Unsaved { stored, updates: Vec::with_capacity(1) };
+        self.unsaved.entry(channel.clone()).or_insert_with(create).updates.push(update);
+        self.last_number
+    }
+
+    /// Applies an update that is never rolled back, so that it replaces all earlier states.
+    pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
+        self.unsaved.remove(channel);
+        self.put(channel, None);
+        self.push(channel, message);
+    }
+
+    /// Records that an update is saved, which makes earlier ones obsolete.
+    pub fn commit(&mut self, channel: &Arc<str>, number: u64) {
+        self.remove_updates(channel, |unsaved| {
+            let count = unsaved.updates.partition_point(|update| update.number <= number);
+            if let Some(saved) = unsaved.updates.drain(..count).next_back() {
+                unsaved.stored = saved.message;
+            }
+        });
+    }
+
+    /// Undoes an update.
+    pub fn roll_back(&mut self, channel: &Arc<str>, number: u64) {
+        self.remove_updates(channel, |unsaved| unsaved.updates.retain(|update| update.number != number));
+    }
+
+    /// Applies a row of the database, beneath the buffered updates.
+    pub fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
+        match self.unsaved.get_mut(channel) {
+            Some(unsaved) => unsaved.stored = message,
+            None => drop(self.put(channel, message)),
+        }
+    }
+
+    /// Drops the messages that have expired by `now_ms`. Returns whether there were any.
+    pub fn expire(&mut self, now_ms: i64) -> bool {
+        let count = self.expiries.len();
+        while let Some((_, channel)) = self.expiries.first().filter(|first| first.0 <= now_ms).cloned() {
+            self.put(&channel, None);
+        }
+        self.expiries.len() < count
+    }
+
+    fn remove_updates(&mut self, channel: &Arc<str>, remove: impl FnOnce(&mut Unsaved)) {
+        let Some(unsaved) = self.unsaved.get_mut(channel) else { return };
+        remove(unsaved);
+        let latest = unsaved.updates.last().map_or(&unsaved.stored, |update| &update.message).clone();
+        if unsaved.updates.is_empty() {
+            self.unsaved.remove(channel);
+        }
+        if self.messages.get(channel).map(Arc::as_ptr) != latest.as_ref().map(Arc::as_ptr) {
+            self.put(channel, latest);
+        }
+    }
+
+    /// Sets the latest state of a channel, and returns the previous one.
+    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) -> Option<Arc<Cached>> {
+        let old = self.messages.remove(channel);
+        if let Some(old) = &old {
+            self.usage.remove(old.owner, size(channel, &old.draft));
+            self.expiries.remove(&(old.expires_ms, channel.clone()));
+        }
+        if let Some(new) = message {
+            self.usage.add(new.owner, size(channel, &new.draft));
+            if new.expires_ms < i64::MAX {
+                self.expiries.insert((new.expires_ms, channel.clone()));
+            }
+            self.messages.insert(channel.clone(), new);
+        }
+        old
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hubbub_shared::message::Headers;
+
+    fn message(text: &'static str) -> Option<Arc<Cached>> {
+        Some(Cached::new(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default()))
+    }
+
+    #[test]
+    fn a_rollback_restores_the_latest_state_that_remains() {
+        let (mut cache, channel) = (Cache::default(), Arc::from("a"));
+        let latest = |cache: &Cache| cache.messages["a"].draft.to_bytes().into_owned();
+        let [first, second, third] = [message("1"), message("2"), None].map(|it| cache.push(&channel, it));
+        cache.put_stored(&channel, message("stored"));
+
+        cache.roll_back(&channel, second);
+        assert!(cache.messages.is_empty());
+        cache.roll_back(&channel, third);
+        assert_eq!(latest(&cache), b"1");
+        cache.roll_back(&channel, first);
+        assert_eq!(latest(&cache), b"stored");
+
+        let [first, second, third] = ["1", "2", "3"].map(|text| cache.push(&channel, message(text)));
+        cache.commit(&channel, second);
+        cache.commit(&channel, first);
+        assert_eq!(latest(&cache), b"3");
+        cache.roll_back(&channel, third);
+        assert_eq!((latest(&cache), cache.unsaved().len()), (b"2".to_vec(), 0));
+    }
+}
