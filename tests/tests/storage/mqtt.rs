@@ -352,6 +352,23 @@ fn a_durable_message_reaches_a_subscription_that_the_index_lacks(disk: &Disk) {
 }
 
 #[test]
+fn a_stalled_server_serves_the_subscriptions_that_it_has_missed() {
+    let disk = Store::Sqlite.disk().unwrap();
+    let cluster = pair(&disk);
+    let (mut app, mut sensor) = (APP.to(cluster.hub(0)), client(cluster.hub(1)));
+    let mut events = cluster.hub(0).operator();
+    events.ask("subscribe $sys.server.down").ok();
+    cluster.stop(1);
+    while !events.line().contains("$sys.server.down") {}
+
+    assert_eq!(app.subscribe("a", 1), 1);
+    sensor.start_publish("a", "x", false);
+    cluster.cont(1);
+    assert!(sensor.puback() < REFUSED);
+    assert_eq!(app.take(), "a x");
+}
+
+#[test]
 fn an_anonymous_reader_has_no_more_sessions_than_connections() {
     let hub = Hub::with(["--user-connections", "3"]);
     let mut operator = hub.operator();

@@ -53,6 +53,8 @@ pub struct Connection {
     reads_left: Option<u8>,
     /// The changes of a persistent session that are not submitted yet.
     changes: Vec<Change>,
+    /// Whether the unread packets have waited for a refresh of the index of sessions.
+    has_awaited_index: bool,
     sends_long_units: bool,
     /// Whether it has sent `DISCONNECT`.
     has_left: bool,
@@ -122,6 +124,7 @@ impl Connection {
             unanswered: BTreeSet::new(),
             reads_left: None,
             changes: Vec::new(),
+            has_awaited_index: false,
             sends_long_units: false,
             has_left: false,
         }
@@ -136,6 +139,7 @@ impl Connection {
         server: &Server,
         batch: &mut Batch,
     ) -> Result<bool, Failure> {
+        let mut is_index_current = std::mem::take(&mut self.has_awaited_index);
         while !batch.is_long() && !self.has_left {
             if self.client.pending_commands() >= MAX_OPEN_QUESTIONS {
                 return Ok(true);
@@ -144,6 +148,13 @@ impl Connection {
             else {
                 break;
             };
+            if !is_index_current && matches!(&packet, Packet::Publish(message, _) if message.qos > 0) {
+                self.has_awaited_index = self.mqtt.await_index(&self.client);
+                if self.has_awaited_index {
+                    return Ok(true);
+                }
+                is_index_current = true;
+            }
             let exchange = match &packet {
                 Packet::Publish(message, packet) if message.qos == 2 => Some(*packet),
                 Packet::Ack(PUBREL, packet, _) => Some(*packet),

@@ -7,6 +7,7 @@
 
 mod commit;
 mod dispatch;
+mod lease;
 mod relay;
 mod sync;
 mod timers;
@@ -22,7 +23,7 @@ use super::session::{Link, Session, State, STORED};
 use crate::engine::{Engine, Hint, Rpc};
 use crate::net::writer::Writer;
 use crate::operations::Server;
-use futures::future::{join_all, ready, FutureExt};
+use futures::future::{ready, FutureExt};
 use hubbub_hub::quota::{exceeded, Tenant, Tier};
 use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
 use hubbub_shared::access::Kind;
@@ -34,10 +35,8 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// The least [`Mqtt::timeout`]. A slow server has polled the database by then.
-const MIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often a connection tries to claim a session that others claim at the same time.
 const ATTACH_ATTEMPTS: usize = 3;
 
@@ -52,6 +51,8 @@ pub struct Mqtt {
     /// The number of connections that are claiming a stored session.
     opening: AtomicUsize,
     index: RwLock<Index>,
+    /// When the lease of the index ends. `None` while it is suspended, and without a shared database.
+    index_expiry: Mutex<Option<Instant>>,
     /// Mirrors [`Index::has_targets`], so that a hub without persistent sessions pays one load per run of messages.
     has_targets: AtomicBool,
     buffer: Arc<Buffer>,
@@ -109,6 +110,7 @@ impl Mqtt {
             connected: Mutex::default(),
             opening: AtomicUsize::new(0),
             index: RwLock::default(),
+            index_expiry: Mutex::default(),
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
             runtime: OnceLock::new(),
@@ -280,20 +282,7 @@ impl Mqtt {
 
     /// Returns how long to wait for another server, or for a subscriber while the database fails.
     fn timeout(&self) -> Duration {
-        self.server.cluster.peer_timeout.max(MIN_TIMEOUT)
-    }
-
-    /// Waits until the linked servers have applied what is committed. Those that fail to, or take too long, are sent the
-    /// `changed` sessions. Otherwise they would acknowledge messages without passing them to these sessions.
-    async fn await_servers(&self, changed: &[sessions::Session]) {
-        let Runtime { sync, push, .. } = self.runtime();
-        let update = |to: Arc<str>| async move {
-            if !sync.call(to.clone(), (), self.timeout()).await && self.is_shared {
-                // This needs no database, so a server that runs at all replies soon.
-                join_all(changed.iter().map(|row| push.call(to.clone(), row, self.timeout() / 4))).await;
-            }
-        };
-        join_all(self.server.cluster.peers.origins().into_iter().map(update)).await;
+        self.server.cluster.peer_timeout.max(lease::LEASE)
     }
 
     /// Takes the next fencing token of a stored session.

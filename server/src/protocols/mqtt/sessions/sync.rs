@@ -10,6 +10,7 @@ use super::super::record::Key;
 use super::super::session::STORED;
 use super::super::write::Wire;
 use super::commit::commit;
+use super::lease::LEASE;
 use super::{read_queue, Mqtt};
 use crate::engine::{Hint, Poller, Refresh, POLL_INTERVAL};
 use crate::rt;
@@ -286,6 +287,7 @@ impl Task {
     async fn refresh(&mut self) -> Result<(), Refusal> {
         let mqtt = self.mqtt.clone();
         let (runtime, since, origin) = (mqtt.runtime(), self.cursor, mqtt.server.hub.origin.clone());
+        let expiry = mqtt.is_shared.then(|| Instant::now() + LEASE);
         let read = runtime.engine.store.query(Tenant::default().id, move |sql| {
             Ok((sessions::changes(sql, since)?, session_queue::backlogs(sql, &origin)?))
         });
@@ -316,6 +318,7 @@ impl Task {
         }
         self.cursor = changes.cursor;
         mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
+        *mqtt.index_expiry.lock() = expiry;
         for Backlog { key, overflow_token, .. } in &backlogs {
             let session = Key::parse(key).and_then(|key| mqtt.session(key));
             if let Some(session) =
