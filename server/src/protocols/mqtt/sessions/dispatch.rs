@@ -36,9 +36,7 @@ impl PublishHook for Mqtt {
         if !self.has_targets.load(Ordering::Acquire) {
             return 0;
         }
-        let channels = &self.server.hub.channels;
-        let is_served = |target: &Target, group: &str| channels.members(&target.route().pattern, group) > 0;
-        let mut targets = self.select(run.channel, true, is_served, batch);
+        let mut targets = self.select_accepted(run.channel, true, batch);
 
         // The transaction of a durable run has queued it already, except for groups, whose member is chosen only now.
         let (is_durable, mut absent) = (run.first_id.position().is_some(), 0);
@@ -147,12 +145,21 @@ impl Mqtt {
         targets
     }
 
+    /// Like [`Mqtt::select`], for a message that this server accepts: a member on any server serves its group.
+    fn select_accepted(&self, channel: &str, plain: bool, batch: &mut Batch) -> Vec<Target> {
+        let channels = &self.server.hub.channels;
+        self.select(
+            channel,
+            plain,
+            |target, group| channels.members(&target.route().pattern, group) > 0,
+            batch,
+        )
+    }
+
     /// Returns whether a channel has a shared subscription whose members are all away. Its copy of a durable message is queued
     /// after the message's commit.
     pub(in super::super) fn has_absent_group(&self, channel: &str, batch: &mut Batch) -> bool {
-        let channels = &self.server.hub.channels;
-        let is_served = |target: &Target, group: &str| channels.members(&target.route().pattern, group) > 0;
-        !self.select(channel, false, is_served, batch).is_empty()
+        !self.select_accepted(channel, false, batch).is_empty()
     }
 
     fn may_receive(&self, target: &Target) -> bool {
