@@ -43,7 +43,7 @@ impl<'a> Head<'a> {
     /// The n-th message.
     #[inline]
     fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
-        MessageRef { id: self.0.id.filter(|_| format.has_ids), ..self.0 }.nth(n, item)
+        item.in_run(&MessageRef { id: self.0.id.filter(|_| format.has_ids), ..self.0 }, n)
     }
 
     /// Appends the messages with the indexes `range`.

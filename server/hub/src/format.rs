@@ -29,7 +29,7 @@ pub struct Format {
     pub with_ids: Option<&'static Format>,
 }
 
-/// Appends [`MessageRef::nth`] of each item.
+/// Appends [`Item::in_run`] of each item.
 pub type EncodeRun = fn(&MessageRef<'_>, &[Item<'_>], &mut Vec<u8>);
 
 /// How to write a message around a payload that stays unchanged.
@@ -76,7 +76,10 @@ macro_rules! native {
         Format {
             name: $name,
             message: |message, _, out| Encoding::$encoding.push_message(message, out),
-            run: Some(|first, items, out| Encoding::$encoding.push_messages(first, items, out)),
+            run: Some(|first, items, out| {
+                let messages = items.iter().enumerate().map(|(n, item)| item.in_run(first, n));
+                Encoding::$encoding.push_messages(messages, out);
+            }),
             push: |what, out| Encoding::$encoding.push(what, out),
             verbatim: Some(Verbatim {
                 payload: |message| Encoding::$encoding.verbatim(message.payload).map(str::as_bytes),

@@ -11,7 +11,6 @@ pub mod text;
 
 use crate::command::Command;
 use crate::limits::Limits;
-use crate::message::Item;
 use crate::message_id::MessageId;
 use crate::refusal::{Code, Refusal};
 use crate::reply::Reply;
@@ -55,21 +54,6 @@ pub struct MessageRef<'a> {
     pub headers: Option<&'a str>,
     /// The channel to reply to.
     pub reply: Option<&'a str>,
-}
-
-impl<'a> MessageRef<'a> {
-    /// Returns the message that comes `n` after this one in the same run, with the contents of `item`.
-    #[inline]
-    pub fn nth(&self, n: usize, item: &'a Item<'_>) -> MessageRef<'a> {
-        MessageRef {
-            seq: self.seq + n as u64,
-            id: self.id.map(|first| first.after(n)),
-            payload: item.payload,
-            headers: item.headers,
-            reply: item.reply.as_deref(),
-            ..*self
-        }
-    }
 }
 
 /// A direct message, ready to be encoded.
@@ -186,12 +170,12 @@ impl Encoding {
         self.push_next(&mut json::Sequence::default(), message, out);
     }
 
-    /// Appends one message for each item. All other fields are those of `first`, with `seq` and `id` counting up.
+    /// Appends consecutive messages of one run. They have the same channel, publisher, origin and time, and `seq` counts up.
     #[inline]
-    pub fn push_messages(self, first: &MessageRef<'_>, items: &[Item<'_>], out: &mut Vec<u8>) {
+    pub fn push_messages<'a>(self, messages: impl Iterator<Item = MessageRef<'a>>, out: &mut Vec<u8>) {
         let mut sequence = json::Sequence::default();
-        for (n, item) in items.iter().enumerate() {
-            self.push_next(&mut sequence, &first.nth(n, item), out);
+        for message in messages {
+            self.push_next(&mut sequence, &message, out);
         }
     }
 
@@ -429,13 +413,16 @@ mod tests {
                 headers: None,
                 reply: None,
             };
-            let items: Vec<_> = texts.iter().map(|text| Item::new(Payload::Text(text))).collect();
+            let messages = texts.iter().enumerate().map(|(n, text)| MessageRef {
+                seq: first.seq + n as u64,
+                id: first.id.map(|id| id.after(n)),
+                payload: Payload::Text(text),
+                ..first
+            });
             for encoding in Encoding::ALL {
                 let (mut together, mut singly) = (b"earlier".to_vec(), b"earlier".to_vec());
-                encoding.push_messages(&first, &items, &mut together);
-                for (n, item) in items.iter().enumerate() {
-                    encoding.push_message(&first.nth(n, item), &mut singly);
-                }
+                encoding.push_messages(messages.clone(), &mut together);
+                messages.clone().for_each(|message| encoding.push_message(&message, &mut singly));
                 prop_assert_eq!(together, singly);
             }
         }

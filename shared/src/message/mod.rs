@@ -5,7 +5,7 @@ pub(crate) mod headers;
 
 pub use headers::{Headers, BASE64};
 
-use crate::encoding::{Payload, PayloadBuf, PayloadKind};
+use crate::encoding::{MessageRef, Payload, PayloadBuf, PayloadKind};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -72,6 +72,19 @@ impl<'a> Message<'a> {
 }
 
 impl<'a> Item<'a> {
+    /// Returns it as the message that comes `n` after `first` in the same run.
+    #[inline]
+    pub fn in_run(&'a self, first: &MessageRef<'a>, n: usize) -> MessageRef<'a> {
+        MessageRef {
+            seq: first.seq + n as u64,
+            id: first.id.map(|first| first.after(n)),
+            payload: self.payload,
+            headers: self.headers,
+            reply: self.reply.as_deref(),
+            ..*first
+        }
+    }
+
     /// Creates one without headers.
     #[inline]
     pub fn new(payload: Payload<'a>) -> Item<'a> {
