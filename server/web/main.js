@@ -192,6 +192,14 @@ class App {
       talk.isComplete = messages.length < limit || limit === MOST || truncated;
     } catch (error) {
       if (error.code === "lost") return false;
+      if (error.code === "storage") {
+        // Scrolling up asks again.
+        if (talk.hasStorageNotice) return false;
+        talk.hasStorageNotice = true;
+        this.state.remark(talk, `Earlier messages are not shown: ${error.message}`, Date.now());
+        this.refresh();
+        return false;
+      }
       talk.isComplete = true;
     } finally {
       talk.fetching = false;

@@ -4,7 +4,7 @@
 
 use crate::access::View;
 use crate::retention;
-use crate::services::{message_bytes, Answers, LookUp, Page, RetentionWindow, Services};
+use crate::services::{message_bytes, unreadable, Answers, LookUp, Page, RetentionWindow, Services};
 use hubbub_hub::{Batch, Channel, Client, Hub, Record, Since, Source, Stamp};
 use hubbub_shared::access::Kind as About;
 use hubbub_shared::encoding::MessageRef;
@@ -377,9 +377,7 @@ pub fn page(here: Page, from: Answers<'_>) -> (Page, bool) {
 /// The same, or a refusal if the database could not be read.
 pub fn whole_page(here: Page, from: Answers<'_>) -> Result<Page, Refusal> {
     match page(here, from) {
-        (_, true) => {
-            Err(Refusal::new(Code::Storage, "the database cannot be read right now; try again later"))
-        }
+        (_, true) => Err(unreadable()),
         (page, false) => Ok(page),
     }
 }

@@ -4,7 +4,7 @@
 
 use super::lists::{self, Listing};
 use crate::access::{Access, View};
-use crate::services::Services;
+use crate::services::{Services, DISK_DEADLINE};
 use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::once::Taken;
 use hubbub_hub::{Batch, Client, Hub, Principal, Since, Stamp};
@@ -18,9 +18,6 @@ use hubbub_shared::reply::ClientInfo;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// How long a disk may take. A guess: a disk that is very busy.
-pub const DISK_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A question to another server.
 #[derive(Debug, Clone, Serialize, Deserialize)]

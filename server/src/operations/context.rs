@@ -5,7 +5,7 @@ use super::passwords::Passwords;
 use super::slow::ClientTask;
 use crate::access::{Access, View};
 use crate::cluster::lists::{self, Listing, Merge};
-use crate::cluster::questions::{Question, DISK_DEADLINE};
+use crate::cluster::questions::Question;
 use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
@@ -363,9 +363,7 @@ pub fn ask(
         return finish(answers).map(Outcome::Reply);
     }
     let text = serde_json::to_string(question).map_err(|e| Refusal::new(Code::Internal, e.to_string()))?;
-    let is_for_database = to.servers.is_empty() && asker.server.hub.channels.tail.origin().is_some();
-    let within =
-        if is_for_database { DISK_DEADLINE } else { question.deadline(asker.server.cluster.peer_timeout) };
+    let within = question.deadline(asker.server.cluster.peer_timeout);
     send_question(asker, &text, to, within, |answers| finish(answers).map(Finished::Reply))?;
     Ok(Outcome::Later)
 }
@@ -437,14 +435,9 @@ pub(super) fn gather_with<L: Merge + Default>(
     let question = question.filtered(&view);
     ask(asker, &question, to, move |mut from| {
         let mut refusals = from.answers.iter().filter_map(|answer| answer.as_ref().err());
-        let unread = refusals.find(|refusal| refusal.code == Code::Storage);
-        if let Some(refusal) = unread.filter(|_| from.hub.channels.tail.origin().is_some()) {
-            // Only the shared database has the messages of a durable channel.
-            let found = channel.as_ref().and_then(|name| from.hub.channels.find(name));
-            if found.is_none_or(|channel| channel.is_durable()) {
-                return Err(refusal.clone());
-            }
-            from.missing.push(from.hub.name.clone());
+        // Memory cannot show that it has all messages: the database also has those of earlier runs and of other servers.
+        if let Some(refusal) = refusals.find(|refusal| refusal.code == Code::Storage) {
+            return Err(refusal.clone());
         }
         for answer in from.answers.iter().flatten() {
             if let Err(error) = lists::merge(&mut list, answer) {

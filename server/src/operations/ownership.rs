@@ -6,8 +6,8 @@
 use super::context::{ask_then, Asker, Caller, Outcome, Result, Server};
 use crate::access::digest;
 use crate::cluster::lists;
-use crate::cluster::questions::{Question, DISK_DEADLINE};
-use crate::services::Answers;
+use crate::cluster::questions::Question;
+use crate::services::{Answers, DISK_DEADLINE};
 use crate::store::acl::channel_owner;
 use hubbub_hub::groups::Key;
 use hubbub_hub::{Batch, Client, Login, Principal, Since, Subscription};

@@ -14,7 +14,9 @@ use super::memory_pages::MemoryPages;
 use super::Server;
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
-use crate::services::{message_bytes, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo};
+use crate::services::{
+    message_bytes, unreadable, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo,
+};
 use hubbub_hub::{is_servers_own, memory, Batch, Client, Handler, Hub, Stamp, Subscription, Take};
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::encoding::{MessageRef, Out};
@@ -217,7 +219,7 @@ impl Replay {
             return Ok(());
         }
         if !matches!(self.start, Start::After(Cursor { position: Some(_), .. })) {
-            return Err(crate::store::unreadable());
+            return Err(unreadable());
         }
         self.is_lagging = true;
         Ok(())

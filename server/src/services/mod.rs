@@ -11,8 +11,8 @@ mod service;
 
 pub use pending::{Answers, Finished, ReplyTo};
 pub use remote::{
-    message_bytes, Archive, Asked, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
-    RetentionWindow, ASK_SERVER,
+    message_bytes, unreadable, Archive, Asked, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
+    RetentionWindow, ASK_SERVER, DISK_DEADLINE,
 };
 
 use dispatch::{builtin, builtins, reply, Dispatch};
@@ -440,7 +440,13 @@ impl Services {
                     reply(pending, Err(&refusal), hub, batch);
                 }
                 What::Question(question) => {
-                    question.missing.extend(question.waiting.drain(..).map(|(_, name)| name.to_string()));
+                    for (key, name) in question.waiting.drain(..) {
+                        if key == ARCHIVE {
+                            question.answers.push(Err(unreadable()));
+                        } else {
+                            question.missing.push(name.to_string());
+                        }
+                    }
                     reply(pending, Ok(Payload::Json("null")), hub, batch);
                 }
             }

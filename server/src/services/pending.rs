@@ -3,7 +3,7 @@
 //! exactly once. Used only by [`super`], under its lock.
 
 use super::pool::Ticket;
-use super::RemoteServer;
+use super::{RemoteServer, ARCHIVE, DISK_DEADLINE};
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{Batch, Client, Hub, PendingCommand};
 use hubbub_shared::encoding::PayloadBuf;
@@ -275,8 +275,31 @@ impl PendingReplies {
 
     /// Removes one whose deadline has passed.
     pub fn take_expired(&mut self, now: Instant) -> Option<Box<Pending>> {
-        let (deadline, id) = *self.by_deadline.first()?;
-        (deadline <= now).then(|| self.remove(id))?
+        loop {
+            let (_, id) = *self.by_deadline.first().filter(|(deadline, _)| *deadline <= now)?;
+            if !self.extend_for_archive(id, now) {
+                return self.remove(id);
+            }
+        }
+    }
+
+    /// If a question waits for the database, and that has time left, makes it wait for nothing else. Returns whether it does.
+    fn extend_for_archive(&mut self, id: u64, now: Instant) -> bool {
+        let Some(Pending { started, what: What::Question(question), .. }) = self.get(id, ARCHIVE) else {
+            return false;
+        };
+        let deadline = *started + DISK_DEADLINE;
+        if deadline <= now {
+            return false;
+        }
+
+        let late: Vec<_> = question.waiting.extract_if(.., |(key, _)| *key != ARCHIVE).collect();
+        question.missing.extend(late.iter().map(|(_, name)| name.to_string()));
+        for (key, _) in late {
+            self.by_awaited.remove(&(key, id));
+        }
+        self.set_deadline(id, |_| deadline);
+        true
     }
 
     /// The next deadline.

@@ -193,6 +193,14 @@ pub fn message_bytes(message: &Message) -> usize {
     250 + message.channel.len() + message.data.get().len() + message.headers.bytes()
 }
 
+/// How long the database may take to answer a question. A guess: a disk that is very busy.
+pub const DISK_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Returns the error of a read that the database has failed, or not answered within [`DISK_DEADLINE`].
+pub fn unreadable() -> Refusal {
+    Refusal::new(Code::Storage, "the database cannot be read right now; try again later")
+}
+
 /// This server's disk.
 pub trait Archive: Send + Sync {
     /// Queues a request of the tenant with this id. The answer arrives in [`Services::archive_answers`].
@@ -218,7 +226,8 @@ impl Asked {
 }
 
 impl Services {
-    /// Asks other servers and the disk. The answers are used when all are there, or at the deadline.
+    /// Asks other servers and the disk. The answers are used when all are there, or at the deadline. The disk has at least
+    /// [`DISK_DEADLINE`], after which its answer is [`unreadable`].
     pub fn ask(&self, hub: &Hub, new: NewQuestion<'_>, batch: &mut Batch) {
         let NewQuestion { question, to, within, reply_to, finish } = new;
         let (from, tenant, _pending) = match &reply_to {

@@ -115,6 +115,34 @@ fn heard(client: &Client) -> Vec<String> {
 }
 
 #[test]
+fn a_database_that_hangs_has_its_own_deadline_and_then_fails() {
+    struct Hanging;
+    impl Archive for Hanging {
+        fn look_up(&self, _: u64, _: u64, _: LookUp) {}
+    }
+    let world = World::new();
+    let _ = world.services.archive.set(Arc::new(Hanging));
+    let client = world.client();
+    let since = hubbub_hub::Since::Start;
+    let look_up = Some(LookUp::Last { channel: "ops".into(), since, limit: 1, window: None });
+    let new = NewQuestion {
+        question: "null",
+        to: Asked { look_up, ..Asked::default() },
+        within: Duration::from_secs(1),
+        reply_to: ReplyTo::Client(client.clone(), None),
+        finish: Box::new(|from| {
+            from.answers.into_iter().try_for_each(|answer| answer.map(drop)).map(|()| Finished::GoesOn)
+        }),
+    };
+    world.services.ask(&world.hub, new, &mut Batch::new(world.now));
+
+    world.expire(DISK_DEADLINE / 2);
+    assert_eq!((heard(&client).len(), client.pending_commands()), (0, 1));
+    world.expire(DISK_DEADLINE);
+    assert!(heard(&client).concat().starts_with("error storage: "));
+}
+
+#[test]
 fn light_requests_are_answered_at_once_and_heavy_ones_by_the_pool() {
     let world = World::new();
     let client = world.client();

@@ -1,7 +1,7 @@
 //! Converts between stored messages and those that clients see: looks them up for [`crate::services`], and imports them.
 
 use super::{Store, Then};
-use crate::services::{Archive, LookUp, Page, Services};
+use crate::services::{unreadable, Archive, LookUp, Page, Services};
 use hubbub_hub::{is_servers_own, Hub, Since, Stamp};
 use hubbub_shared::encoding::{json, MessageRef, Payload};
 use hubbub_shared::event::Message;
@@ -38,7 +38,7 @@ impl Archive for OnDisk {
             }
             let answer = find(reader, &what, server).map_err(|error| {
                 log::error!("cannot read from the database: {error}");
-                super::unreadable()
+                unreadable()
             });
             Box::new(move |hub, batch| services.archive_answers(hub, question, answer, batch))
         });

@@ -45,8 +45,3 @@ pub fn refusal(error: &Error) -> Refusal {
     };
     Refusal::new(Code::Storage, message)
 }
-
-/// Returns the error for a client whose read has failed.
-pub fn unreadable() -> Refusal {
-    Refusal::new(Code::Storage, "the database cannot be read right now; try again later")
-}

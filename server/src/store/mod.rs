@@ -12,7 +12,6 @@ mod saver;
 mod transact;
 
 pub use archive::{import, message, time_and_place, OnDisk};
-pub use health::unreadable;
 pub use policy::{as_keep, as_retention, stored_rules, RetentionPolicy};
 pub use saver::as_stored;
 

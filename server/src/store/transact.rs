@@ -79,7 +79,7 @@ impl Store {
             if !sender.is_canceled() {
                 let result = work(reader).map_err(|error| {
                     log::debug!("cannot read from the database: {error}");
-                    super::unreadable()
+                    crate::services::unreadable()
                 });
                 let _ = sender.send(result);
             }

@@ -1,10 +1,11 @@
-//! Subscriptions resume while the database is unavailable, and after it was restored from a backup.
+//! Reads and subscriptions while the database is unavailable, and after it was restored from a backup.
 
 use crate::library::{member, Items};
 use crate::{insist, on, promises};
 use futures::executor::block_on;
 use hubbub_client::Delivery;
-use hubbub_tests::{hub, postgres, Encoding};
+use hubbub_tests::postgres::{self, Postgres};
+use hubbub_tests::{hub, Encoding, Hub};
 
 /// Returns the payloads of the next messages, and fails at a gap.
 fn next_texts<const N: usize>(items: &Items<Delivery>) -> [String; N] {
@@ -17,6 +18,39 @@ fn next_texts<const N: usize>(items: &Items<Delivery>) -> [String; N] {
     })
 }
 
+/// Returns the name of the database.
+fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &'a str {
+    let name = url.rsplit('/').next().unwrap();
+    server.sql(&server.url("postgres"), &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {is_allowed}"));
+    name
+}
+
+/// Makes a hub's database unavailable.
+fn cut_off(server: &Postgres, url: &str, hub: &Hub) {
+    let name = allow_connections(server, url, false);
+    let end =
+        format!("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'");
+    server.sql(&server.url("postgres"), &end);
+    promises(hub, "unavailable");
+}
+
+#[test]
+fn the_messages_in_memory_do_not_pass_for_the_history_during_an_outage() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let mut hub = on(&url, hub::builder()).start();
+    hub.client(Encoding::Json).ask("publish chat stored").ok();
+    hub.terminate();
+    hub.wait_end();
+    let hub = on(&url, hub::builder()).start();
+    let mut bob = hub.client(Encoding::Json);
+    cut_off(server, &url, &hub);
+    bob.ask("publish chat unsaved").ok();
+
+    assert_eq!(bob.ask("history chat").code(), "storage");
+    assert_eq!(hub.http("GET /v1/history?channel=chat", &[], "").code(), 50701);
+}
+
 #[test]
 fn a_subscriber_gets_live_messages_during_an_outage_and_durable_ones_after_it() {
     let Some(server) = postgres::shared() else { return };
@@ -26,13 +60,7 @@ fn a_subscriber_gets_live_messages_during_an_outage_and_durable_ones_after_it() 
     let cursor = block_on(reader.client.subscribe(["other"])).unwrap().start().unwrap();
     insist(&mut bob, "missed");
 
-    let (admin, name) = (server.url("postgres"), url.rsplit('/').next().unwrap());
-    server.sql(&admin, &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false"));
-    server.sql(
-        &admin,
-        &format!("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'"),
-    );
-    promises(&hub, "unavailable");
+    cut_off(server, &url, &hub);
 
     // An id alone cannot express that only the durable messages are still to come.
     assert_eq!(bob.ask(&format!("subscribe * logs.* since={}", cursor.id)).code(), "storage");
@@ -40,7 +68,7 @@ fn a_subscriber_gets_live_messages_during_an_outage_and_durable_ones_after_it() 
     bob.ask("publish chat live").ok();
     assert_eq!(next_texts(&items), ["live"]);
 
-    server.sql(&admin, &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
+    allow_connections(server, &url, true);
     insist(&mut bob, "later");
     assert_eq!(next_texts(&items), ["missed", "later"]);
 }

@@ -50,8 +50,13 @@ async fn put(client: &Client, question: &Question, history: u32) -> Result<Answe
         }
         Question::Past(channel) => {
             let args = json!({ "channel": channel, "limit": history });
-            let reply: HistoryReply = get(client, "history", args).await?;
-            Answer::Past(channel.clone(), reply.messages)
+            match get::<HistoryReply>(client, "history", args).await {
+                Ok(reply) => Answer::Past(channel.clone(), reply.messages),
+                Err(Error::Refused(refusal)) if refusal.code == Code::Storage => {
+                    Answer::PastUnavailable(channel.clone())
+                }
+                Err(why) => return Err(why),
+            }
         }
         Question::Channels => {
             let reply: ChannelsReply = get(client, "channels", json!({})).await?;

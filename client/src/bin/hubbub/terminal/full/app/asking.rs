@@ -66,6 +66,7 @@ pub enum Answer {
     People(String, Vec<Person>),
     Topic(String, TopicReply),
     Past(String, Vec<Message>),
+    PastUnavailable(String),
     Channels(Vec<String>),
     Clients(Vec<String>),
     Services(Vec<String>),
@@ -184,6 +185,10 @@ impl App {
                 self.in_channel(&channel, |conversation| conversation.topic = topic.topic);
             }
             Answer::Past(channel, messages) => self.past(&channel, messages),
+            Answer::PastUnavailable(channel) => {
+                let (now, words) = (self.now, "earlier messages are not shown: the database cannot be read");
+                self.in_channel(&channel, |conversation| conversation.missed(now, words.to_owned()));
+            }
             Answer::Channels(names) => self.known.channels = bounded(names),
             Answer::Clients(names) => self.known.people = bounded(names),
             Answer::Services(names) => self.known.services = bounded(names),
