@@ -8,14 +8,15 @@
 //! which are only approximately ordered across servers.
 
 use super::channels::subscribed;
-use super::context::{Asker, Outcome, Result};
+use super::context::{later, Asker, Outcome, Result};
 use super::durable::is_shared;
 use super::memory_pages::MemoryPages;
 use super::Server;
 use crate::cluster::lists;
 use crate::cluster::questions::Question;
+use crate::rt;
 use crate::services::{
-    message_bytes, unreadable, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo,
+    message_bytes, unreadable, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo, DISK_DEADLINE,
 };
 use hubbub_hub::{is_servers_own, memory, Batch, Client, Handler, Hub, Stamp, Subscription, Take};
 use hubbub_shared::cursor::Cursor;
@@ -23,6 +24,7 @@ use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
+use hubbub_store::repository::history;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -362,6 +364,21 @@ impl Replay {
         deliver(message, via, number, client, hub, batch);
         true
     }
+}
+
+/// Calls `finish` after a trial read of the database, if there is one. Its argument is the error `storage` if that has failed.
+///
+/// A replay continues without the database, so a protocol that can report errors only before the first message calls this first.
+pub fn check_database(
+    asker: Asker<'_>,
+    finish: impl FnOnce(Asker<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let Ok(engine) = asker.server.engine() else { return finish(asker, Ok(())) };
+    let read = engine
+        .store
+        .query(asker.server.tenant_of(asker.caller).id, |sql| history::last_position(sql).map(drop));
+    let read = rt::before(asker.batch.now.instant + DISK_DEADLINE, read);
+    later(asker, read, |asker, read| finish(asker, read.unwrap_or_else(|| Err(unreadable()))))
 }
 
 /// Holds the live messages of a subscription until the older ones are sent.

@@ -49,6 +49,16 @@ fn the_messages_in_memory_do_not_pass_for_the_history_during_an_outage() {
 
     assert_eq!(bob.ask("history chat").code(), "storage");
     assert_eq!(hub.http("GET /v1/history?channel=chat", &[], "").code(), 50701);
+    for poll in ["json?poll=1", "raw?poll=1", "json?poll=1&since=latest"] {
+        assert_eq!(hub.http(&format!("GET /chat/{poll}"), &[], "").status, 507, "{poll}");
+    }
+
+    // A stream still gets live messages.
+    let mut stream = hub.stream("/chat/json?since=all", &[]);
+    let mut next = || serde_json::from_str::<serde_json::Value>(&stream.must_line()).unwrap();
+    assert_eq!([0; 3].map(|_| next()["event"].clone()), ["open", "message", "gap"]);
+    bob.ask("publish chat live").ok();
+    assert_eq!(next()["message"], "live");
 }
 
 #[test]

@@ -28,6 +28,15 @@ pub fn push_event(id: MessageId, event: &str, topic: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
+/// Appends an event that reports missing messages. Its id precedes all others, so a client that resumes from it skips nothing.
+pub fn push_warning(event: &str, text: &str, out: &mut Vec<u8>) {
+    push_id(MessageId::default(), hubbub_hub::Now::read().unix_ms, out);
+    push_topic(event, "", out);
+    out.extend_from_slice(br#","message":"#);
+    push_json_string(text, out);
+    out.push(b'}');
+}
+
 /// Appends the start of a message: its id, and when it was or will be published.
 pub fn push_id(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"id":""#);

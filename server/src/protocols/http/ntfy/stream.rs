@@ -3,12 +3,12 @@
 
 use super::super::problem::Problem;
 use super::super::request::Request;
-use super::super::response::push_stream_head;
+use super::super::response::{push_last_problem, push_stream_head};
 use super::filter::{passes, Filtered};
-use super::message::{push_event, push_message, EVENT};
+use super::message::{push_event, push_message, push_warning, EVENT};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
-use crate::operations::{follow_latest, Asker, Caller, Ongoing, Server, Start};
+use crate::operations::{check_database, follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out};
@@ -35,7 +35,7 @@ pub struct Kind {
 }
 
 macro_rules! stream_format {
-    ($name:literal, $message:expr, $event:expr) => {
+    ($name:literal, $message:expr, $event:expr, $warning:expr) => {
         Format {
             name: $name,
             message: |message, number, out| {
@@ -43,11 +43,14 @@ macro_rules! stream_format {
                     $message(message, out);
                 }
             },
-            push: |what, out| {
+            push: |what, out| match what {
                 // The subscription is known on all servers.
-                if let Out::Ok(Some(_), Reply::Subscribed(reply)) = what {
+                Out::Ok(Some(_), Reply::Subscribed(reply)) => {
                     $event(reply.id.unwrap_or_default(), "open", &reply.channels.join(","), out);
                 }
+                Out::Notice("gap", text) => $warning("gap", text, out),
+                Out::Error(_, refusal) => $warning("error", &refusal.message, out),
+                _ => {}
             },
             run: None,
             verbatim: None,
@@ -64,25 +67,25 @@ pub static KINDS: [Kind; 4] = [
     Kind {
         name: "json",
         media_type: "application/x-ndjson; charset=utf-8",
-        format: stream_format!("json-stream", push_line, line_event),
+        format: stream_format!("json-stream", push_line, line_event, line_warning),
         event: line_event,
     },
     Kind {
         name: "sse",
         media_type: "text/event-stream; charset=utf-8",
-        format: stream_format!("event-stream", push_sse, sse_event),
+        format: stream_format!("event-stream", push_sse, sse_event, sse_warning),
         event: sse_event,
     },
     Kind {
         name: "raw",
         media_type: "text/plain; charset=utf-8",
-        format: stream_format!("text-stream", push_raw, raw_event),
+        format: stream_format!("text-stream", push_raw, raw_event, raw_warning),
         event: raw_event,
     },
     Kind {
         name: "ws",
         media_type: "",
-        format: stream_format!("websocket", push_frame, frame_event),
+        format: stream_format!("websocket", push_frame, frame_event, frame_warning),
         event: frame_event,
     },
 ];
@@ -94,6 +97,11 @@ fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 fn line_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
     push_event(id, event, topics, out);
+    out.push(b'\n');
+}
+
+fn line_warning(event: &str, text: &str, out: &mut Vec<u8>) {
+    push_warning(event, text, out);
     out.push(b'\n');
 }
 
@@ -112,6 +120,13 @@ fn sse_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\n\n");
 }
 
+/// It has no `id` field, so that a browser keeps its cursor.
+fn sse_warning(event: &str, text: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("event: {event}\ndata: ").as_bytes());
+    push_warning(event, text, out);
+    out.extend_from_slice(b"\n\n");
+}
+
 fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     if Headers::trusted(message.headers).get(EVENT).is_none() {
         let text = message.payload.to_text();
@@ -124,6 +139,9 @@ fn raw_event(_: MessageId, _: &str, _: &str, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
+/// Any text would pass for a message.
+fn raw_warning(_: &str, _: &str, _: &mut Vec<u8>) {}
+
 fn push_frame(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     websocket::push_text(out, |out| push_message(message, out));
 }
@@ -133,6 +151,10 @@ fn frame_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
         "keepalive" => websocket::push_ping(out),
         _ => websocket::push_text(out, |out| push_event(id, event, topics, out)),
     }
+}
+
+fn frame_warning(event: &str, text: &str, out: &mut Vec<u8>) {
+    websocket::push_text(out, |out| push_warning(event, text, out));
 }
 
 /// A client that receives a stream.
@@ -180,7 +202,6 @@ impl Stream {
             Since::Now => None,
             Since::Latest => Some(Start::At(batch.now.unix_ms)),
         };
-        client.begin_stream(&kind.format);
         let mut stream = Stream {
             server: server.clone(),
             client: client.clone(),
@@ -195,40 +216,51 @@ impl Stream {
             awaits_pong: false,
             is_over: false,
         };
-        batch.write(&client, 0, |out| match upgrade {
-            Some(head) => out.extend_from_slice(head),
-            None => push_stream_head(kind.media_type, out),
-        });
+
+        let mut head = upgrade.unwrap_or_default().to_vec();
+        if upgrade.is_none() {
+            push_stream_head(kind.media_type, &mut head);
+        }
         if let Some(start) = since.filter(|_| !is_poll) {
             // A browser that is cut off before it has a message begins there again.
-            stream.tell("open", start.id(), batch);
+            (kind.event)(start.id(), "open", topics, &mut head);
         }
-        if is_poll && since.is_none() {
-            stream.is_over = true;
-            return Ok(stream);
-        }
+        let begin = move |asker: Asker<'_>| {
+            let client = asker.caller.client()?;
+            client.begin_stream(&kind.format);
+            asker.batch.write(client, 0, |out| out.extend_from_slice(&head));
+            match start {
+                Since::Now if is_poll => Ok(Outcome::Later),
+                Since::Latest => follow_latest(asker, new),
+                _ => asker.server.follow(asker.caller, asker.id, new, since, asker.batch),
+            }
+        };
+
         // The reply to a subscription without older messages is the event `open`.
         let id = since.is_none().then_some("open");
-        let followed = match start {
-            Since::Latest => follow_latest(Asker { server, caller: &stream.caller, id, batch }, new),
-            _ => server.follow(&stream.caller, id, new, since, batch),
+        let asker = Asker { server, caller: &stream.caller, id, batch };
+        let outcome = if is_poll && since.is_some() {
+            // The status is the only failure that all clients understand, so the head waits.
+            check_database(asker, move |asker, checked| {
+                let Err(refusal) = checked else { return begin(asker) };
+                let client = asker.caller.client()?;
+                asker.batch.write(client, 0, |out| push_last_problem(&Problem::from(&refusal), out));
+                Ok(Outcome::Later)
+            })
+        } else {
+            begin(asker)
         };
-        match followed {
+        match outcome {
             Ok(outcome) => {
                 stream.ongoing.settle(&client, id, outcome, server, batch);
                 stream.is_over = is_poll && stream.ongoing.is_none();
             }
             Err(refusal) => {
-                log::debug!("a stream was refused after it had begun: {refusal}");
+                server.refuse(&client, id, &refusal, batch);
                 stream.is_over = true;
             }
         }
         Ok(stream)
-    }
-
-    fn tell(&mut self, event: &str, id: MessageId, batch: &mut Batch) {
-        batch.write(&self.client, 0, |out| (self.kind.event)(id, event, &self.topics, out));
-        self.last_sign = batch.now.instant;
     }
 }
 
@@ -275,8 +307,11 @@ fn since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result
 impl Protocol for Stream {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
         let server = self.server.clone();
-        self.ongoing.go_on(&mut self.caller, &server, batch);
-        self.is_over |= self.is_poll && self.ongoing.is_none();
+        if !self.ongoing.is_none() {
+            self.ongoing.go_on(&mut self.caller, &server, batch);
+            // A replay that has failed leaves no subscription.
+            self.is_over |= self.ongoing.is_none() && (self.is_poll || self.client.subscription_count() == 0);
+        }
         let unread = input.unread();
         if self.kind.name != "ws" {
             return unread.len();
@@ -325,7 +360,8 @@ impl Protocol for Stream {
         }
         self.awaits_pong = self.kind.name == "ws";
         let id = self.server.hub.channels.history.next_id(batch.now.unix_ms, 1);
-        self.tell("keepalive", id, batch);
+        batch.write(&self.client, 0, |out| (self.kind.event)(id, "keepalive", &self.topics, out));
+        self.last_sign = batch.now.instant;
     }
 
     fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
