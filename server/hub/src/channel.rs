@@ -79,6 +79,8 @@ struct State {
     /// Subscribers to exactly this channel on other servers.
     remote: Option<Box<RemoteShares>>,
     remembered: Remembered,
+    /// The place of its last non-durable message, or 0 once that is saved.
+    unsaved_place: u64,
     /// The greatest `seq` of a durable message that was seen. The database assigns these.
     durable_seq: u64,
     /// The number of durable messages that this server has committed.
@@ -206,6 +208,7 @@ impl Channel {
         self.groups_at.store(version, Ordering::Relaxed);
         let mut is_full = false;
         if history.keep.messages > 0 && !is_inbox(&self.name) {
+            state.unsaved_place = first_id.place + (items.len() as u64).saturating_sub(1);
             let mut log = history.log.lock();
             let first = (first_seq, first_id.place, at.unix_ms());
             let from = state.remembered.append(&mut log, publisher, items, first, history.keep);
@@ -366,6 +369,7 @@ impl Channel {
             state.dead = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
+        state.unsaved_place = 0;
         state.forget()
     }
 
@@ -449,7 +453,11 @@ impl Channel {
             messages: self.earlier + state.seq - self.base + state.committed,
             epoch: state.epoch,
             new: state.remembered.unsaved(),
-            dropped_until: state.remembered.dropped_until(),
+            dropped_until: if state.dead {
+                Some(state.unsaved_place).filter(|place| *place > 0)
+            } else {
+                state.remembered.dropped_until()
+            },
             is_gone: state.dead,
         }
     }
@@ -464,6 +472,9 @@ impl Channel {
         let mut state = self.state.lock();
         let before = state.remembered.memory();
         state.remembered.saved(seq);
+        if seq == state.seq {
+            state.unsaved_place = 0;
+        }
         state.remembered.memory() as isize - before as isize
     }
 

@@ -636,7 +636,7 @@ impl ChannelManager {
                     drop(idle);
                     self.history.note_past(&channel, -(freed as isize));
                     channel.is_discarded.store(discards, Ordering::Relaxed);
-                    self.history.note_changed(&channel);
+                    self.history.note_evicted(&channel);
                     self.remove(&channel);
                     return true;
                 }

@@ -340,6 +340,9 @@ pub fn after(patterns: Vec<Pattern>, place: u64) -> Listing<Page> {
             }
             if is_over {
                 last = "".into();
+                // Last, to include the channels that were evicted before their turn.
+                let lost = hub.channels.history.unsaved_evictions(&next, prefix).filter(|lost| *lost > place);
+                page.evicted.extend(lost.map(|lost| (next.to_string(), hub.channels.history.id(lost))));
             }
             pattern = (!is_over).then_some(next);
         }

@@ -453,7 +453,7 @@ fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, 
     } else {
         String::new()
     };
-    let notice = format!("messages of {first}{others} are missing: they are beyond the retention");
+    let notice = format!("messages of {first}{others} may be missing: they are beyond the retention");
     hub.tell(client, &Out::Notice("gap", &notice), 0, batch);
     true
 }

@@ -168,7 +168,10 @@ fn find(reader: &mut dyn Reader, what: &LookUp, server: u16) -> Result<String, E
             // Whichever server the last message is from, all others of its place come before this id.
             let until = page.resume_after().map(|place| MessageId { place, server: u16::MAX });
             let evicted = if *finds_evicted {
-                [page.expired, history::evictions(reader, &query)?].concat()
+                // The watermark is read last, to cover the rows that are removed meanwhile.
+                let (known, patterns) =
+                    (history::evictions(reader, &query)?, patterns.iter().map(|pattern| pattern.as_str()));
+                [page.expired, known, history::possible_evictions(reader, patterns, *place)?].concat()
             } else {
                 Vec::new()
             };

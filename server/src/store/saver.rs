@@ -199,6 +199,7 @@ impl Saver {
             let saved = self.write(&channels, is_trickle);
             for (channel, unsaved) in &channels {
                 match &saved {
+                    Ok(()) if unsaved.is_gone => history.eviction_saved(&channel.name, unsaved.last_seq),
                     Ok(()) => history.saved(channel, unsaved.new.as_deref().map_or(0, Past::last_seq)),
                     Err(_) => history.note_changed(channel),
                 }
@@ -225,12 +226,29 @@ impl Saver {
         self.transact(Durability::Soon, &adds, |transaction| {
             let is_full = channels.iter().any(is_spilled)
                 && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
+            let mut losses = Vec::new();
             for (channel, unsaved) in channels {
+                let name = &*channel.name;
+                if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
+                    // The channel was deleted, and these messages with it. The cache follows soon.
+                    continue;
+                }
+                if !unsaved.is_gone || channel.is_durable() {
+                    save(transaction, channel, unsaved, is_trickle, &hub)?;
+                    continue;
+                }
+
                 // An eviction for lack of memory keeps the stored history only if the database has room for the channel.
-                channel.is_discarded.fetch_or(is_full && unsaved.is_gone, Ordering::Relaxed);
-                save(transaction, channel, unsaved, is_trickle, &hub)?;
+                // One that is back continues with what it had.
+                channel.is_discarded.fetch_or(is_full, Ordering::Relaxed);
+                let is_discarded =
+                    channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
+                let stored = if is_discarded { transaction.forget_channel(name)? } else { 0 };
+                if stored > 0 || unsaved.dropped_until.is_some() {
+                    losses.push((name, unsaved.dropped_until.unwrap_or(0), stored));
+                }
             }
-            Ok(())
+            history::record_evicted_channels(transaction, &losses)
         })?;
         let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.new.as_deref());
         *self.unswept.get_or_insert(0) += saved.map(Past::memory).sum::<usize>();
@@ -306,16 +324,6 @@ fn save(
     hub: &Hub,
 ) -> Result<(), Error> {
     let (name, keep) = (&*channel.name, hub.channels.history.keep);
-    if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
-        // The channel was deleted, and these messages with it. The cache follows soon.
-        return Ok(());
-    }
-    if unsaved.is_gone && !channel.is_durable() {
-        // If it is back, it continues with what it had.
-        let is_discarded = channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
-        return if is_discarded { transaction.forget_channel(name) } else { Ok(()) };
-    }
-
     let new = unsaved.new.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();
     let records: Vec<_> = new.iter().map(|(seq, record)| as_stored(*seq, &hub.origin, record)).collect();
     let limits = (keep.messages as u64, keep.bytes as u64);

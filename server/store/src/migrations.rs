@@ -26,6 +26,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/017_merged_path.sql"),
     include_str!("../migrations/018_empty_staging.sql"),
     include_str!("../migrations/019_session_overflow.sql"),
+    include_str!("../migrations/021_eviction_watermark.sql"),
     // Append here.
 ];
 
@@ -56,6 +57,7 @@ pub(crate) const TABLES: &[&str] = &[
     "mqtt_subscription",
     "mqtt_received",
     "mqtt_usage",
+    "eviction_watermark",
     // Append here.
 ];
 

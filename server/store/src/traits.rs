@@ -114,7 +114,8 @@ pub trait Transaction: Sql {
     /// This is a part of [`crate::repository::channels::delete`].
     fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Removes an evicted channel, unless it is permanent or durable, was deleted, or is used by other servers.
-    fn forget_channel(&mut self, name: &str) -> Result<(), Error>;
+    /// If it may have been removed, returns the place of its last message, and otherwise 0.
+    fn forget_channel(&mut self, name: &str) -> Result<u64, Error>;
     /// Messages of a channel that were taken under these keys before: those with the stem and one of the numbers.
     fn taken(
         &mut self,

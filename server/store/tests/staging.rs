@@ -94,6 +94,15 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
 }
 
 #[test]
+fn an_evicted_channel_loses_its_staged_messages_too() {
+    let mut database = Sqlite::in_memory(1 << 24).unwrap();
+    commit(&mut database, |transaction| {
+        assert_eq!([1, 2].map(|seq| save(transaction, "a", record(seq, seq), 100)), [false, true]);
+        assert_eq!(transaction.forget_channel("a").unwrap(), record(2, 2).place);
+    });
+}
+
+#[test]
 fn staged_messages_are_trimmed() {
     let mut database = Sqlite::in_memory(1 << 24).unwrap();
     for seq in 1..200 {

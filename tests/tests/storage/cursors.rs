@@ -13,6 +13,8 @@ on_every_store!(
     a_narrow_pattern_finds_its_messages_behind_many_others,
     a_cursor_behind_the_retention_gets_a_gap,
     expired_messages_give_a_gap_before_they_are_deleted,
+    an_evicted_channel_gives_a_gap,
+    an_eviction_gives_a_gap_before_the_database_knows_it,
 );
 
 /// A year, in places.
@@ -174,6 +176,59 @@ fn expired_messages_give_a_gap_before_they_are_deleted(disk: &Disk) {
             assert_eq!(replayed(&hub, &pattern, old), ["new"], "{pattern}");
         }
     }
+}
+
+/// Publishes to new channels until `--max-channels 20` has evicted all idle ones.
+fn flood(client: &mut Client) {
+    for n in 0..60 {
+        client.ask(&format!("publish flood.{n} x")).ok();
+    }
+}
+
+fn an_evicted_channel_gives_a_gap(disk: &Disk) {
+    let start = || disk.hub().args(["--max-channels", "20"]).start();
+    let stop = |mut hub: Hub| {
+        hub.terminate();
+        hub.wait_end();
+    };
+    let hub = start();
+    hub.operator().ask("create stable").ok();
+    let [_, seen, _] = ["stable old", "ops.a seen", "ops.a missed"]
+        .map(|line| id(&hub.client(Encoding::Json).ask(&format!("publish {line}")).json()["id"]));
+    stop(hub);
+
+    let hub = start();
+    assert_eq!(replayed(&hub, "ops.*", seen), ["missed"]);
+    flood(&mut hub.client(Encoding::Json));
+    stop(hub);
+
+    let hub = disk.hub().args(["--max-channels", "1000"]).start();
+    let later = id(&hub.client(Encoding::Json).ask("publish stable new").json()["id"]);
+    for pattern in ["ops.a", "ops.*"] {
+        assert_eq!(replayed(&hub, pattern, seen), ["gap"], "{pattern}");
+        assert_eq!(replayed(&hub, pattern, later), [""; 0], "{pattern}");
+    }
+    assert_eq!(replayed(&hub, "stable", seen), ["new"]);
+}
+
+fn an_eviction_gives_a_gap_before_the_database_knows_it(disk: &Disk) {
+    let hub = disk.hub().args(["--max-channels", "20"]).start();
+    let mut bob = hub.client(Encoding::Json);
+    // Nothing can be saved while this transaction is open.
+    let mut database = disk.open("blocker");
+    let adds = [hubbub_store::Adds { channel: "ops.a".into(), keys: Vec::new() }];
+    let transaction = database.begin(hubbub_store::Durability::Soon, &adds).unwrap();
+    let [seen, _] =
+        ["seen", "missed"].map(|text| id(&bob.ask(&format!("publish ops.a {text}")).json()["id"]));
+    flood(&mut bob);
+    assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
+    assert_eq!(replayed(&hub, "ops.*", seen), ["gap"]);
+
+    drop(transaction);
+    wait::until("the watermark", || {
+        (disk.sql("SELECT count(*) FROM eviction_watermark") == ["1"]).then_some(())
+    });
+    assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
 }
 
 #[test]

@@ -27,7 +27,8 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{is_dead, is_inbox, Pattern};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -38,6 +39,9 @@ const STEPS: usize = 8;
 pub const FEW: u64 = 4;
 /// Channels that get a second chance before their past is dropped. It bounds the time of one publish. A guess.
 const MAX_STEPS: usize = 64;
+
+/// Channels that [`History::unsaved_evictions`] examines. A guess at a tenth of a millisecond.
+const MAX_EXAMINED: usize = 1_000;
 
 /// Where to start reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +102,8 @@ pub struct History {
     call: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Channels that changed, besides those that the log lists.
     changed: Mutex<VecDeque<Arc<Channel>>>,
+    /// Those of them that were evicted with unsaved messages, with the `seq` and the place of the last one.
+    evicted: Mutex<BTreeMap<Arc<str>, (u64, u64)>>,
 }
 
 impl History {
@@ -119,6 +125,7 @@ impl History {
             is_awaited: AtomicBool::new(false),
             call: OnceLock::new(),
             changed: Mutex::default(),
+            evicted: Mutex::default(),
         }
     }
 
@@ -247,6 +254,36 @@ impl History {
             self.changed.lock().push_back(channel.clone());
             self.call_saver();
         }
+    }
+
+    /// Queues an evicted channel for the saver, and remembers what it has lost until [`History::eviction_saved`].
+    pub(crate) fn note_evicted(&self, channel: &Arc<Channel>) {
+        let unsaved = channel.unsaved();
+        if let Some(place) = unsaved.dropped_until.filter(|_| self.is_saved()) {
+            self.evicted.lock().insert(channel.name.clone(), (unsaved.last_seq, place));
+        }
+        self.note_changed(channel);
+    }
+
+    /// Forgets the loss of an evicted channel whose last message had this `seq`, because the database has recorded it.
+    pub fn eviction_saved(&self, name: &str, last_seq: u64) {
+        let mut evicted = self.evicted.lock();
+        if evicted.get(name).is_some_and(|(seq, _)| *seq == last_seq) {
+            evicted.remove(name);
+        }
+    }
+
+    /// Returns the greatest place that the channels of a pattern have lost by an eviction that the database does not know yet.
+    ///
+    /// `prefix` is the pattern up to its first wildcard. If too many channels begin with it, the result is only an upper bound.
+    pub fn unsaved_evictions(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
+        let evicted = self.evicted.lock();
+        let end = if pattern.is_wild() { Bound::Unbounded } else { Bound::Included(prefix) };
+        let candidates = evicted.range::<str, _>((Bound::Included(prefix), end));
+        let mut candidates = candidates.take_while(|(name, _)| name.starts_with(prefix));
+        let matching = candidates.by_ref().take(MAX_EXAMINED).filter(|(name, _)| pattern.matches(name));
+        let place = matching.map(|(_, (_, place))| *place).max();
+        candidates.next().map(|_| self.last_place.load(Ordering::Relaxed)).or(place)
     }
 
     /// Sets what is called at the first change after [`History::await_change`].

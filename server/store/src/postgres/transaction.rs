@@ -372,13 +372,13 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     /// Unless others use it.
-    fn forget_channel(&mut self, name: &str) -> Result<(), Error> {
+    fn forget_channel(&mut self, name: &str) -> Result<u64, Error> {
         let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
             UPDATE hubbub.channel SET name = NULL WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0
             AND deleted_ms IS NULL AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
         let id = self.channel(name)?.id;
         self.later.push((update, vec![Box::new(id), Box::new(self.server)]));
-        Ok(())
+        self.last_place_of(name)
     }
 
     fn taken(&mut self, channel: &str, stem: &str, numbers: Range<u64>) -> Result<Vec<Taken>, Error> {

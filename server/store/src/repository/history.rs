@@ -79,6 +79,63 @@ pub fn record_eviction(sql: &mut dyn Sql, channel: &str, place: u64) -> Result<(
     .map(drop)
 }
 
+/// Records the losses of evicted channels, each with the place of its last unsaved message and that of its last stored one, or 0.
+///
+/// A channel that still has its row has lost only the unsaved messages. The watermark covers those too, in case the row goes later.
+pub fn record_evicted_channels(sql: &mut dyn Sql, channels: &[(&str, u64, u64)]) -> Result<(), Error> {
+    if channels.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<String> = channels.iter().map(|(name, ..)| (*name).to_owned()).collect();
+    let rows = sql.query("SELECT name FROM channel WHERE name = ANY($1)", &[&names])?;
+    let remaining: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+
+    let mut watermark = 0;
+    for &(name, unsaved, stored) in channels {
+        watermark = watermark.max(unsaved);
+        if !remaining.contains(name) {
+            watermark = watermark.max(stored);
+        } else if unsaved > 0 {
+            record_eviction(sql, name, unsaved)?;
+        }
+    }
+    raise_watermark(sql, watermark)
+}
+
+/// Records that some evicted channel has lost messages up to a place. Lock no channel afterwards: that could deadlock.
+pub(super) fn raise_watermark(sql: &mut dyn Sql, place: u64) -> Result<(), Error> {
+    if place == 0 {
+        return Ok(());
+    }
+    let upsert = "INSERT INTO eviction_watermark (id, place) VALUES (1, $1)
+        ON CONFLICT (id) DO UPDATE SET place = excluded.place WHERE eviction_watermark.place < excluded.place";
+    sql.execute(upsert, &[&place]).map(drop)
+}
+
+/// Returns those of the channels and patterns that may have lost messages after a place together with a row, each with the
+/// greatest id that is possible.
+///
+/// The watermark does not name its channels. So this includes every wildcard, and every channel whose row may be younger than the place.
+pub fn possible_evictions<'a>(
+    sql: &mut dyn Sql,
+    patterns: impl Iterator<Item = &'a str>,
+    after: u64,
+) -> Result<Vec<(String, MessageId)>, Error> {
+    let Some(row) = sql.query_opt("SELECT place FROM eviction_watermark WHERE place > $1", &[&after])? else {
+        return Ok(Vec::new());
+    };
+    let id = MessageId { place: row.get(0)?, server: u16::MAX };
+
+    let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
+    let select = "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
+        OR (SELECT min(place) FROM message WHERE message.channel = channel.id) <= $2)";
+    // A read may start one place before its cursor.
+    let rows = sql.query(select, &[&patterns, &(after + 1), &MessageId { place: after, ..id }.unix_ms()])?;
+    let older: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    patterns.retain(|pattern| !older.contains(pattern.as_str()));
+    Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
+}
+
 /// Returns the place up to which a channel has lost messages, or 0.
 pub fn evicted_place(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
     sql.query_opt("SELECT evicted_place FROM channel WHERE name = $1", &[&channel])?

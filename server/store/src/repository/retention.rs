@@ -3,6 +3,7 @@
 //! Expiry finds its channels in the indexes of `oldest_ms`. A message's place is normally within `MAX_SKEW_MS` of its
 //! timestamp, so the expired messages of a channel are its first ones. The exceptions are in the index `message_skewed`.
 
+use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
 use crate::{ChannelState, Error, Row, Sql, Transaction};
 use hubbub_shared::message_id::MessageId;
@@ -131,8 +132,12 @@ impl Cleaner {
     fn clean_messages(&mut self, sql: &mut dyn Sql, expiry: Expiry, most: usize) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
-            purge_channels(sql, expiry.now_ms, budget.channels)?;
+            let evicted_place = purge_channels(sql, expiry.now_ms, budget.channels)?;
             self.plan(sql, budget)?;
+            if evicted_place > 0 {
+                // The rest locks channels, so it needs another transaction.
+                return raise_watermark(sql, evicted_place).map(|()| true);
+            }
         }
 
         let step_ms = (expiry.max_age_ms / EXPIRY_STEPS).max(1);
@@ -241,20 +246,24 @@ impl Cleaner {
 }
 
 /// Deletes the empty rows of channels that were deleted long ago, and beyond three quarters of `max` those unused for longest.
-fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<(), Error> {
-    let max = max - max / 4;
+///
+/// Returns the greatest `evicted_place` of these rows, or 0.
+fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
+    let (max, mut evicted_place) = (max - max / 4, 0);
     if exceeds_channels(sql, max)? {
         let excess = sql.query_one("SELECT count(*) FROM channel", &[])?.get::<usize>(0)?.saturating_sub(max);
         let delete = "DELETE FROM channel WHERE id IN (
             SELECT id FROM channel WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
                 AND id NOT IN (SELECT channel FROM staged_message)
-            ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)";
-        sql.execute(delete, &[&excess.min(MAX_SWEPT)])?;
+            ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED) RETURNING evicted_place";
+        for row in sql.query(delete, &[&excess.min(MAX_SWEPT)])? {
+            evicted_place = row.get::<u64>(0)?.max(evicted_place);
+        }
     }
 
     let delete = "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
         AND messages = 0 AND NOT stays AND NOT kept";
-    sql.execute(delete, &[&(now_ms - DELETED_MS)]).map(drop)
+    sql.execute(delete, &[&(now_ms - DELETED_MS)]).map(|_| evicted_place)
 }
 
 /// The locked row of a channel.

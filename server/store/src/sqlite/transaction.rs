@@ -321,16 +321,17 @@ impl Transaction for SqliteTransaction<'_> {
         self.execute(insert, &[&name, &last_seq, &durable_seq]).map(drop)
     }
 
-    fn forget_channel(&mut self, name: &str) -> Result<(), Error> {
+    fn forget_channel(&mut self, name: &str) -> Result<u64, Error> {
         // All at once, because channels are evicted by the thousands.
         self.part(|this| this.merge_staged(None))?;
         let is_used = "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.memory.server;
         if self.query_opt(is_used, &[&name, &server])?.is_some() {
-            return Ok(());
+            return Ok(0);
         }
-        self.part(|this| this.abandon(name).map(drop))
+        let last_place = self.last_place_of(name)?;
+        self.part(|this| this.abandon(name).map(|_| last_place))
     }
 
     fn taken(&mut self, channel: &str, stem: &str, numbers: Range<u64>) -> Result<Vec<Taken>, Error> {
