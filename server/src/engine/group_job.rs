@@ -2,10 +2,12 @@
 
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::is_dead;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 
 /// The fields that the hub adds to a message when it accepts it. They are the [`envelope`] of its jobs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -54,6 +56,17 @@ impl Failure {
             letter.append(name, value);
         }
         letter
+    }
+
+    /// Returns whether a job from `channel` has passed through this group's dead letters before.
+    ///
+    /// Each dead letter displaces the header `channel` of the previous one, so these form its path. That ends at the first
+    /// ordinary channel: the headers beyond it are the publisher's.
+    pub fn is_cycle(&self, channel: &str, job: &Headers<'_>) -> bool {
+        let earlier = (0..).map_while(|depth| job.get(&format!("{}channel", DISPLACED.repeat(depth))));
+        let mut path =
+            std::iter::once(Cow::from(channel)).chain(earlier).take_while(|channel| is_dead(channel));
+        path.any(|channel| channel.strip_prefix("$dead.") == Some(self.group.as_str()))
     }
 
     /// Reverses [`Failure::add_headers`], and returns the job's channel and headers.

@@ -97,15 +97,15 @@ impl Server {
         else {
             return Err(Refusal::new(Code::Internal, "its row in the database is damaged"));
         };
-        message.headers = failure.add_headers(source, &message.headers);
-
-        let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), batch.now)?;
-        if *channel.name == **source {
-            // The message is there already, and a copy would become the group's next job.
+        if failure.is_cycle(source, &message.headers) {
+            // The message is in that channel already, and a copy would go round again.
             let lease = job.lease;
             let acked = self.engine()?.store.transact_relaxed(move |sql| queue::ack(sql, &[lease]));
             return Ok(acked.map(|result| result.map(|_| None)).boxed());
         }
+        message.headers = failure.add_headers(source, &message.headers);
+
+        let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), batch.now)?;
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
         batch.worked(job.payload.len());
         batch.ran_command();

@@ -147,6 +147,26 @@ fn a_failed_dead_letter_does_not_return_to_its_own_channel() {
     }
 }
 
+#[test]
+fn dead_letters_do_not_circle_between_two_groups() {
+    let hub = Hub::start();
+    let [mut worker, mut b, mut a] = ["jobs group=a", "$dead.a group=b", "$dead.b group=a"].map(|to| {
+        let mut member = hub.operator();
+        member.ask(&format!("subscribe {to} ack=on attempts=1")).ok();
+        member
+    });
+    // A publisher cannot forge the path.
+    let headers = json!({"channel": "$dead.a", "original-channel": "$dead.b"});
+    for data in ["first", "second"] {
+        hub.operator()
+            .ask_object(json!({"op": "publish", "channel": "jobs", "data": data, "headers": headers}))
+            .ok();
+        for member in [&mut worker, &mut b, &mut a] {
+            assert_eq!(answer(member, "nack").get("data"), data);
+        }
+    }
+}
+
 fn keyed(data: &str) -> Value {
     json!({"op": "publish", "channel": "jobs", "data": data, "once": format!("{data}-1")})
 }
