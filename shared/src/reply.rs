@@ -35,6 +35,7 @@ pub enum Reply {
     Request(RequestReply),
     Services(ServicesReply),
     Groups(GroupsReply),
+    Retry(RetryReply),
     Retained(RetainedReply),
     Sessions(SessionsReply),
     Access(Box<AccessReply>),
@@ -517,6 +518,13 @@ pub struct GroupsReply {
     /// Servers that did not answer in time. Their numbers are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
+}
+
+/// The answer to `group retry`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct RetryReply {
+    /// The number of dead letters that have become jobs again.
+    pub retried: u64,
 }
 
 /// One account, as `access` shows it.

@@ -221,6 +221,7 @@ fn shown_ok(command: &Value, ok: &Value) -> Vec<String> {
         }),
         "msg" => Reply::Msg(reply::MsgReply { delivered_to: read(&ok["delivered_to"]), to: named("to") }),
         "history" => Reply::History(read(ok)),
+        "group" if ok["retried"].is_number() => Reply::Retry(read(ok)),
         "import" => Reply::Import(read(ok)),
         "schedule" => Reply::Schedule(read(ok)),
         "schedules" => Reply::Schedules(read(ok)),

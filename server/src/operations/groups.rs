@@ -14,7 +14,7 @@ use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::names::{channel_str, is_inbox, quote, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::{Done, GroupInfo, GroupsReply, Reply};
+use hubbub_shared::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -181,7 +181,9 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
     if !is_delete {
         let tenant = server.tenant_of(caller).id;
         let retry = async move { engine.retry_dead_letters(group, tenant).await };
-        return later(call.asker(), retry, |_, retried| done(format!("dead letters retried: {}", retried?)));
+        return later(call.asker(), retry, |_, retried| {
+            Ok(Outcome::Reply(Reply::Retry(RetryReply { retried: retried? as u64 })))
+        });
     }
 
     // Anonymous clients share one identity, so none of them is the owner.

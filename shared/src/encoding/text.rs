@@ -348,6 +348,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             more(count(h.messages.len(), "message"), h.truncated, &h.missing)
         }
+        Reply::Retry(r) => format!("retried {}", count(r.retried as usize, "dead letter")),
         Reply::Import(i) => format!("imported {}", count(i.added as usize, "message")),
         Reply::Schedule(s) => {
             let forgets = if s.in_memory { "; a restart of this server forgets it" } else { "" };

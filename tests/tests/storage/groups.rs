@@ -126,11 +126,12 @@ fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Disk) {
         watcher.event();
     }
 
-    operator.ask("group retry workers jobs").ok();
+    let retry = Program::hubbub(&hub, ["groups", "--retry", "workers", "jobs"]).finish();
+    assert_eq!(retry.ok(), "retried 1 dead letter of the group workers of jobs\n");
     let job = answer(&mut worker, "ack");
     let fields = ["channel", "data", "headers", "attempt"].map(|field| job.get(field).clone());
     assert_eq!(fields, [json!("jobs"), json!([1]), headers, json!(1)]);
-    operator.ask("group retry workers jobs").ok();
+    assert_eq!(operator.ask("group retry workers jobs").json()["retried"], 0);
     assert_eq!(disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"), ["0"]);
 }
 

@@ -223,17 +223,24 @@ pub struct GroupsArgs {
 /// `hubbub groups`
 pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
     let change = match (args.delete.as_deref(), args.retry.as_deref()) {
-        (Some([group, channel]), _) => Some(("delete", "deleted", group, channel)),
-        (_, Some([group, channel])) => Some(("retry", "retried the dead letters of", group, channel)),
+        (Some([group, channel]), _) => Some(("delete", group, channel)),
+        (_, Some([group, channel])) => Some(("retry", group, channel)),
         _ => None,
     };
-    if let Some((action, done, group, channel)) = change {
+    if let Some((action, group, channel)) = change {
         // The group may be the user's own, and then the operator's token is not needed.
         let client = globals.connect(Lost::End).await?;
         let _ = globals.become_operator(&client).await;
-        let said = format!("{done} the group {} of {}\n", shown(group), shown(channel));
         let command = json!({ "action": action, "group": group, "channel": channel });
-        return globals.ask_on(client, "group", command, |_: &serde_json::Value, out| out.text(&said)).await;
+        let group = format!("the group {} of {}", shown(group), shown(channel));
+        let said = |reply: &serde_json::Value| match reply["retried"].as_u64() {
+            Some(1) => format!("retried 1 dead letter of {group}\n"),
+            Some(count) => format!("retried {count} dead letters of {group}\n"),
+            None => format!("deleted {group}\n"),
+        };
+        return globals
+            .ask_on(client, "group", command, |reply: &serde_json::Value, out| out.text(&said(reply)))
+            .await;
     }
 
     globals

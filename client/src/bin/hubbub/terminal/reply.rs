@@ -45,6 +45,7 @@ fn read(ask: &Ask, raw: &RawValue) -> Result<Reply, serde_json::Error> {
             none if ask.op == Op::Welcome && none.text.is_empty() => return done("no welcome is set".into()),
             reply => Reply::Text(reply),
         },
+        Op::Group if raw.contains("\"retried\"") => Reply::Retry(serde_json::from_str(raw)?),
         Op::Token if raw.contains("\"token\"") => Reply::Token(serde_json::from_str(raw)?),
         Op::Access if raw.contains("\"allowed\"") => Reply::Decision(serde_json::from_str(raw)?),
         Op::Access => Reply::Access(serde_json::from_str(raw)?),
