@@ -360,7 +360,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 push_title(s.headers.as_json(), &mut line);
                 push_payload(Payload::Json(s.data.get()), &mut line);
                 let shown = String::from_utf8_lossy(&line);
-                rows.row(&format!("{} {} [{}] {}: {shown}", s.id, s.at, s.channel, s.from));
+                let key = s.key.as_ref().map_or(String::new(), |key| format!(" key={key}"));
+                rows.row(&format!("{} {}{key} [{}] {}: {shown}", s.id, s.at, s.channel, s.from));
             }
             more(count(list.schedules.len(), "schedule"), list.truncated, &list.missing)
         }

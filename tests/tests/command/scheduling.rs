@@ -47,3 +47,11 @@ fn wrong_times_are_explained() {
         assert!(hubbub(&hub, args).failed(2).contains(part), "{args:?}");
     }
 }
+
+#[test]
+fn schedules_show_their_keys() {
+    let hub = Hub::start();
+    hubbub(&hub, ["pub", "ops", "overdue", "--in", "1h", "--schedule-key", "backup"]).ok();
+    assert!(hubbub(&hub, ["schedules"]).ok().contains(" backup "));
+    assert!(hub.client(Encoding::Text).ask("schedules").rows()[0].contains(" key=backup [ops] "));
+}

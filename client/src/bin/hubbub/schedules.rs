@@ -135,6 +135,7 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
                 ("ID", Side::Left),
                 ("WHEN", Side::Left),
                 ("CHANNEL", Side::Left),
+                ("KEY", Side::Left),
                 ("FROM", Side::Left),
                 ("MESSAGE", Side::Left),
             ]);
@@ -146,6 +147,7 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
                     one.id.to_string(),
                     in_words(&one.at),
                     one.channel.clone(),
+                    one.key.clone().unwrap_or_else(|| "-".to_owned()),
                     one.from.clone(),
                     String::from_utf8_lossy(&message).into_owned(),
                 ]);
