@@ -18,6 +18,14 @@ pub struct FeedCursor {
     pub version: i64,
 }
 
+impl FeedCursor {
+    /// Returns whether the changes after `earlier` lead to this cursor. They do not if the database may have lost commits and
+    /// used their versions again, or was restored from a backup.
+    pub fn continues(self, earlier: FeedCursor) -> bool {
+        self.generation == earlier.generation && self.version >= earlier.version
+    }
+}
+
 /// The changes of a table since some version.
 #[derive(Debug)]
 pub struct Changes<T> {
@@ -25,7 +33,7 @@ pub struct Changes<T> {
     pub cursor: FeedCursor,
     /// Whether `rows` is the whole table, so that everything else was deleted.
     pub is_snapshot: bool,
-    /// The keys of deleted rows. Apply them before `rows`.
+    /// The keys of deleted rows, unless this is a snapshot. Apply them before `rows`.
     pub deleted: Vec<String>,
     /// The new and changed rows.
     pub rows: Vec<T>,
@@ -93,23 +101,32 @@ pub(super) fn changes<T>(
     since: FeedCursor,
     rows_after: impl FnOnce(&mut dyn Sql, i64) -> Result<Vec<T>, Error>,
 ) -> Result<Changes<T>, Error> {
-    let (version, _) = head(sql, feed)?;
-    let cursor = FeedCursor { generation: sql.generation(), version };
+    let (cursor, horizon) = cursor(sql, feed)?;
     if cursor == since {
         return Ok(Changes { cursor, is_snapshot: false, deleted: Vec::new(), rows: Vec::new() });
     }
 
-    let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
-    let deleted = sql
-        .query(select, &[&feed, &since.version])?
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
-    // The horizon is read after the deletions, because it may move meanwhile. A restored backup has a lower version.
-    let is_snapshot =
-        cursor.generation != since.generation || !(head(sql, feed)?.1..=version).contains(&since.version);
-    let rows = rows_after(sql, if is_snapshot { 0 } else { since.version })?;
-    Ok(Changes { cursor, is_snapshot, deleted, rows })
+    if cursor.continues(since) && horizon <= since.version {
+        let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
+        let keys = sql.query(select, &[&feed, &since.version])?;
+        // The horizon may have moved meanwhile.
+        if head(sql, feed)?.1 <= since.version {
+            let deleted = keys.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+            return Ok(Changes {
+                cursor,
+                is_snapshot: false,
+                deleted,
+                rows: rows_after(sql, since.version)?,
+            });
+        }
+    }
+    Ok(Changes { cursor, is_snapshot: true, deleted: Vec::new(), rows: rows_after(sql, 0)? })
+}
+
+/// Returns the cursor at the end of a feed, and its horizon.
+pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i64), Error> {
+    let (version, horizon) = head(sql, feed)?;
+    Ok((FeedCursor { generation: sql.generation(), version }, horizon))
 }
 
 /// Returns the version and the horizon of a feed.
