@@ -10,6 +10,7 @@ use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now, Topic};
 use hubbub_shared::refusal::Refusal;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
+use hubbub_store::repository::FeedCursor;
 use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -29,8 +30,8 @@ pub struct ChannelSync {
     hub: Arc<Hub>,
     cluster: Arc<ServerManager>,
     quotas: Arc<Quotas>,
-    /// The [`Reader::generation`] and the version that the cache has, once it is loaded. Locked while the cache is updated.
-    version: Mutex<Option<(u64, i64)>>,
+    /// How far the cache has followed the database, once it is loaded. Locked while the cache is updated.
+    cursor: Mutex<Option<FeedCursor>>,
     /// Makes the linked servers update their caches.
     barrier: OnceLock<Arc<Barrier>>,
 }
@@ -38,7 +39,7 @@ pub struct ChannelSync {
 impl ChannelSync {
     /// Creates it for the channels of `hub`. The first [`ChannelSync::refresh`] loads the cache.
     pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
-        ChannelSync { hub, cluster, quotas, version: Mutex::default(), barrier: OnceLock::new() }
+        ChannelSync { hub, cluster, quotas, cursor: Mutex::default(), barrier: OnceLock::new() }
     }
 
     /// Commits the change that `plan` returns for the stored state of a channel, and returns that earlier state.
@@ -120,18 +121,20 @@ impl ChannelSync {
     }
 
     fn update(&self, sql: &mut dyn Reader) -> Result<(), Error> {
-        let (cache, mut cached) = (&self.hub.channels, self.version.lock());
-        // The version is read first: rows that are newer are applied again the next time.
-        let (version, generation) = (channels::version(sql)?, sql.generation());
-        if *cached == Some((generation, version)) {
+        let (cache, mut cached) = (&self.hub.channels, self.cursor.lock());
+        // The cursor is read first: rows that are newer are applied again the next time.
+        let cursor = channels::cursor(sql)?;
+        if *cached == Some(cursor) {
             return Ok(());
         }
 
         cache.metadata.set_stored_rules(stored_rules(sql)?);
-        cache.set_metadata_version(version);
+        cache.set_metadata_version(cursor.version);
         match *cached {
-            Some(cached) if cached.0 == generation && cached.1 < version => {
-                channels::changed_after(sql, cached.1)?.into_iter().for_each(|channel| self.apply(channel));
+            Some(cached) if cursor.continues(cached) => {
+                channels::changed_after(sql, cached.version)?
+                    .into_iter()
+                    .for_each(|channel| self.apply(channel));
             }
             // The server starts, or the database may have lost commits and used their versions again.
             _ => {
@@ -145,7 +148,7 @@ impl ChannelSync {
                 }
             }
         }
-        *cached = Some((generation, version));
+        *cached = Some(cursor);
         Ok(())
     }
 

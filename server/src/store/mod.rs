@@ -88,7 +88,7 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     let server = database.server();
     hub.channels.history.resume(server, last_place);
     let (mut left_out, mut new_retention) = (0, Vec::new());
-    let read_at = channels::version(&mut *reader)?;
+    let read_at = channels::cursor(&mut *reader)?.version;
     hub.channels.set_metadata_version(read_at);
     reader.channels(&mut |row| {
         new_retention.extend(

@@ -3,8 +3,8 @@
 //! Every change stamps the channel's row with the next version of a change feed. A deleted channel leaves an empty row,
 //! so the feed needs no log of deletions. Begin a transaction with the channels that it changes, which locks their rows.
 
-use super::{attachment, feed, queue, retained, session_queue};
-use crate::{Error, Keep, Param, Row, Sql, ToParam, Transaction};
+use super::{attachment, feed, queue, retained, session_queue, FeedCursor};
+use crate::{Error, Keep, Param, Reader, Row, Sql, ToParam, Transaction};
 use std::collections::HashMap;
 
 const FEED: &str = "channels";
@@ -69,9 +69,9 @@ macro_rules! select {
     };
 }
 
-/// Returns the version of the latest change.
-pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
-    feed::head(sql, FEED).map(|(version, _)| version)
+/// Returns the cursor after the latest change.
+pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
+    feed::cursor(sql, FEED).map(|(cursor, _)| cursor)
 }
 
 /// Returns a channel. One without a row has the default settings.
