@@ -6,7 +6,6 @@
 use super::context::{Result, Server};
 use super::publish::Receipt;
 use crate::engine::{Envelope, Failure};
-use futures::FutureExt;
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_hub::{Batch, Principal};
 use hubbub_shared::limits::MAX_READER_DEAD_LETTER_BYTES;
@@ -99,9 +98,7 @@ impl Server {
         };
         if failure.is_cycle(source, &message.headers) {
             // The message is in that channel already, and a copy would go round again.
-            let lease = job.lease;
-            let acked = self.engine()?.store.transact_relaxed(move |sql| queue::ack(sql, &[lease]));
-            return Ok(acked.map(|result| result.map(|_| None)).boxed());
+            return Ok(self.receipt(None, Some(job.lease)));
         }
         message.headers = failure.add_headers(source, &message.headers);
 

@@ -290,17 +290,21 @@ impl Server {
                 .map(move |result| result.map(|()| Some(published)))
                 .boxed());
         }
-        let ack = |(lease, store): (Lease, &Arc<crate::store::Store>)| {
-            store.transact_relaxed(move |sql| queue::ack(sql, &[lease]))
-        };
-        let acked = completes.zip(self.store.as_ref()).map(ack);
-        Ok(async move {
+        Ok(self.receipt(Some(published), completes))
+    }
+
+    /// Returns the receipt of a publish that has no commit of its own. It waits until the job that it `completes` is deleted.
+    pub(super) fn receipt(&self, published: Option<Published>, completes: Option<Lease>) -> Receipt {
+        let acked = completes
+            .zip(self.store.as_ref())
+            .map(|(lease, store)| store.transact_relaxed(move |sql| queue::ack(sql, &[lease])));
+        async move {
             if let Some(acked) = acked {
                 acked.await?;
             }
-            Ok(Some(published))
+            Ok(published)
         }
-        .boxed())
+        .boxed()
     }
 
     #[inline]
