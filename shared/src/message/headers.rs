@@ -25,16 +25,15 @@ impl<'a> Headers<'a> {
     /// # Errors
     /// `bad-argument` if a value is not a string or a name is repeated, and `too-many` above [`MAX_HEADERS`].
     pub fn parse(json: &'a str) -> Result<Headers<'a>, Refusal> {
-        let (mut is_valid, mut names) = (true, Vec::new());
-        let object = Scanner::new(json).object(|name, value| {
+        let (mut is_unique, mut names) = (true, Vec::new());
+        let is_valid = scan_strings(json, |name| {
             if names.len() <= MAX_HEADERS {
                 let name = unescape(name);
-                is_valid &= value.starts_with('"') && !names.contains(&name);
+                is_unique &= !names.contains(&name);
                 names.push(name);
             }
-            Ok(())
         });
-        if object.is_err() || !is_valid {
+        if !is_valid || !is_unique {
             return Err(Refusal::bad_argument(NOT_STRINGS));
         }
         if names.len() > MAX_HEADERS {
@@ -137,6 +136,18 @@ impl<'a> Headers<'a> {
     }
 }
 
+/// Returns whether `json` is an object of strings. Calls `each` with every name, without its quotes.
+#[inline]
+fn scan_strings<'a>(json: &'a str, mut each: impl FnMut(&'a str)) -> bool {
+    let mut has_only_strings = true;
+    let object = Scanner::new(json).object(|name, value| {
+        has_only_strings &= value.starts_with('"');
+        each(name);
+        Ok(())
+    });
+    object.is_ok() && has_only_strings
+}
+
 /// Resolves the escapes in a name that is given without its quotes.
 fn unescape(name: &str) -> Cow<'_, str> {
     let resolved = name.contains('\\').then(|| serde_json::from_str(&format!("\"{name}\"")).ok());
@@ -159,12 +170,7 @@ impl<'de> Deserialize<'de> for Headers<'_> {
         let Some(json) = Option::<Box<RawValue>>::deserialize(deserializer)? else {
             return Ok(Headers(None));
         };
-        let mut has_only_strings = true;
-        let object = Scanner::new(json.get()).object(|_, value| {
-            has_only_strings &= value.starts_with('"');
-            Ok(())
-        });
-        if object.is_err() || !has_only_strings {
+        if !scan_strings(json.get(), |_| {}) {
             return Err(D::Error::custom(NOT_STRINGS));
         }
         Ok(Headers(Some(Box::<str>::from(json).into_string().into())))
