@@ -14,7 +14,6 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
-use serde_json::{json, Value};
 use std::collections::HashSet;
 
 /// The quotas that limit the dead letters of a group: each is a scope and its bytes per 30 days.
@@ -46,11 +45,9 @@ impl DeadLetterQuotas {
             fits = fits && groups::charge_dead_letter(sql, scope, bytes, *limit)?;
         }
 
-        match serde_json::from_str(&metadata) {
-            Ok(Value::Object(mut metadata)) if fits => {
-                metadata.insert("failure".to_owned(), json!(failure));
-                groups::dead_letter(sql, lease.job, &json!(metadata).to_string()).map(|()| Staged::Queued)
-            }
+        match envelope::update(&metadata, |envelope: &mut Envelope| envelope.failure = Some(failure.clone()))
+        {
+            Some(metadata) if fits => groups::dead_letter(sql, lease.job, &metadata).map(|()| Staged::Queued),
             _ => queue::ack(sql, &[lease]).map(|_| Staged::Discarded),
         }
     }

@@ -40,6 +40,7 @@ fn check<T: Serialize + DeserializeOwned>(fields: &str) {
         let (decoded, message) = envelope::decode::<T>(&job).unwrap();
         assert_eq!(message.item(), item, "{stored}");
         assert_eq!(envelope::encode(&decoded, item), format!("{{{fields}{current}}}"));
+        assert_eq!(envelope::update::<T>(&job.metadata, |_| {}), Some(format!("{{{fields}{current}}}")));
     }
 }
 

@@ -24,6 +24,13 @@ struct Metadata<'a, T> {
     reply: Option<Cow<'a, str>>,
 }
 
+impl<T: DeserializeOwned> Metadata<'_, T> {
+    fn parse(json: &str) -> serde_json::Result<Self> {
+        let metadata: Self = serde_json::from_str(json)?;
+        Ok(Metadata { kind: if metadata.is_json { PayloadKind::Json } else { metadata.kind }, ..metadata })
+    }
+}
+
 /// Returns the metadata of a message's job. `envelope` must serialize to a JSON object.
 pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
     let (kind, headers) = (item.payload.kind(), item.headers.map(Into::into));
@@ -31,13 +38,22 @@ pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
     serde_json::to_string(&metadata).expect("an envelope serializes to a JSON object")
 }
 
+/// Returns a job's metadata with a changed envelope, or `None` if it is damaged.
+pub fn update<T: Serialize + DeserializeOwned>(
+    metadata: &str,
+    change: impl FnOnce(&mut T),
+) -> Option<String> {
+    let mut metadata = Metadata::<T>::parse(metadata).ok()?;
+    change(&mut metadata.envelope);
+    serde_json::to_string(&metadata).ok()
+}
+
 /// Returns the envelope and the message of a job. Fails with [`Kind::Damaged`] if it holds anything else.
 pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error> {
     let damaged =
         |why: String| Error::new(Kind::Damaged, format!("job {} is unreadable: {why}", job.lease.job));
-    let Metadata { envelope, kind, is_json, headers, reply } =
-        serde_json::from_str(&job.metadata).map_err(|error| damaged(error.to_string()))?;
-    let payload = Payload::new(if is_json { PayloadKind::Json } else { kind }, &job.payload)
-        .ok_or_else(|| damaged("its text is not UTF-8".into()))?;
+    let Metadata { envelope, kind, headers, reply, .. } =
+        Metadata::parse(&job.metadata).map_err(|error| damaged(error.to_string()))?;
+    let payload = Payload::new(kind, &job.payload).ok_or_else(|| damaged("its text is not UTF-8".into()))?;
     Ok((envelope, Message { payload: payload.into(), headers: Headers::trusted(headers), reply }))
 }
