@@ -41,7 +41,7 @@ impl Wake for State {
 }
 
 impl Socket {
-    /// Connects to the first address of `host` that accepts within `timeout`.
+    /// Connects to the first address of `host` that accepts. The addresses share `timeout`.
     pub fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
         let socket = match host {
             Host::Folder(folder, port) => {
@@ -93,8 +93,9 @@ impl Socket {
 
 fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::Socket> {
     let mut connected = Err(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));
-    for addr in (name, port).to_socket_addrs()? {
-        connected = connected.or_else(|_| TcpStream::connect_timeout(&addr, timeout));
+    let addrs: Vec<_> = (name, port).to_socket_addrs()?.collect();
+    for addr in &addrs {
+        connected = connected.or_else(|_| TcpStream::connect_timeout(addr, timeout / addrs.len() as u32));
     }
     let socket = socket2::Socket::from(connected?);
     socket.set_nonblocking(true)?;
