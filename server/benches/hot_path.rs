@@ -11,7 +11,7 @@ use hubbub_hub::{
 use hubbub_server::cluster::handshake::{take_message, Accepting, Dialing, Open, Ours, Seal};
 use hubbub_server::cluster::sealed::KeyRing;
 use hubbub_server::cluster::Member;
-use hubbub_shared::encoding::{Decoder, Encoding, Head, MessageRef, Payload, Step};
+use hubbub_shared::encoding::{Decoder, Encoding, Head, MessageRef, Payload, Step, Utf8Window};
 use hubbub_shared::limits::Limits;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
@@ -40,7 +40,7 @@ fn input(encoding: Encoding) -> Vec<u8> {
     unit.repeat(MESSAGES)
 }
 
-fn decode(bytes: &[u8], mut unit: impl FnMut(Encoding, &[u8])) {
+fn decode<'a>(bytes: &'a [u8], mut unit: impl FnMut(Encoding, &'a [u8])) {
     let (mut decoder, limits, mut used) = (Decoder::default(), Limits::default(), 0);
     while let Step::Unit(body, length) = decoder.step(&bytes[used..], &limits) {
         used += length;
@@ -74,8 +74,9 @@ fn decode_with_head(bencher: Bencher, encoding: Encoding) {
     });
     let bencher = bencher.counter(ItemsCount::new(MESSAGES)).counter(BytesCount::of_slice(&bytes));
     bencher.bench(|| {
+        let mut utf8 = Utf8Window::new(&bytes);
         decode(black_box(&bytes), |encoding, unit| {
-            let _ = black_box(head.payload(encoding, unit));
+            let _ = black_box(utf8.text(unit).and_then(|unit| head.payload(encoding, unit)));
         })
     });
 }

@@ -12,7 +12,7 @@ use hubbub_hub::check_size;
 use hubbub_hub::once::{Keys, Taken};
 use hubbub_hub::{format, Batch, Client, Farewell, Item, Now};
 use hubbub_shared::command::{Command, Value};
-use hubbub_shared::encoding::{Decoder, Head, Misread, Out, Payload, PublishedRef, Step};
+use hubbub_shared::encoding::{Decoder, Head, Misread, Out, Payload, PublishedRef, Step, Utf8Window};
 use hubbub_shared::limits::{MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_OPEN_QUESTIONS, MAX_WRONG_LOGINS};
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::{channel_str, ClientName};
@@ -341,7 +341,7 @@ impl Session {
     #[inline]
     fn publish_again<'b>(
         &mut self,
-        unit: &'b [u8],
+        unit: &'b str,
         run: &mut Run<'b>,
         server: &Server,
         batch: &mut Batch,
@@ -517,7 +517,7 @@ impl Protocol for Session {
         self.ongoing.go_on(&mut self.caller, &server, batch);
         let mut used = 0;
         let mut run = Run { received: input.received(), ..Run::default() };
-        let mut limits = server.limits_of(&self.caller);
+        let (mut limits, mut utf8) = (server.limits_of(&self.caller), Utf8Window::new(unread));
         while self.farewell.is_none() && !batch.is_long() && !self.is_blocked() && self.ongoing.is_none() {
             let step = self.decoder.step(&unread[used..], limits);
             if let Some(encoding) = self.decoder.encoding().filter(|_| undecided) {
@@ -532,7 +532,8 @@ impl Protocol for Session {
                 Step::Unit(unit, length) => {
                     used += length;
                     self.sends_long_units = length >= LONG_UNIT;
-                    if self.publish_again(unit, &mut run, &server, batch) {
+                    if utf8.text(unit).is_some_and(|unit| self.publish_again(unit, &mut run, &server, batch))
+                    {
                         continue;
                     }
                     // Clients that do not read their replies get no more.

@@ -3,6 +3,7 @@
 //! parsed.
 
 use super::scan::Scanner;
+use super::utf8::offset;
 use super::{Encoding, Payload};
 use crate::command::{Command, Op, Value};
 use std::ops::Range;
@@ -79,12 +80,11 @@ impl Head {
     /// The payload of a unit that publishes to the same channel. `None` means that the shortcut does not apply:
     /// parse the whole unit.
     #[inline]
-    pub fn payload<'a>(&self, encoding: Encoding, unit: &'a [u8]) -> Option<Payload<'a>> {
+    pub fn payload<'a>(&self, encoding: Encoding, unit: &'a str) -> Option<Payload<'a>> {
         if self.bytes.is_empty() {
             return None;
         }
-        let rest = simdutf8::basic::from_utf8(unit.strip_prefix(self.bytes.as_slice())?).ok()?;
-        last_payload(encoding, rest)
+        last_payload(encoding, strip_prefix(unit, &self.bytes)?)
     }
 
     /// The payload of a unit that differs only in the channel, and what `find` returns for the channel's name.
@@ -94,7 +94,7 @@ impl Head {
     pub fn payload_elsewhere<'a, T>(
         &self,
         encoding: Encoding,
-        unit: &'a [u8],
+        unit: &'a str,
         find: impl FnOnce(&'a str) -> Option<T>,
     ) -> Option<(Payload<'a>, T)> {
         if self.bytes.is_empty() {
@@ -102,10 +102,10 @@ impl Head {
         }
         let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
         let (before, after) = (&self.bytes[..start], &self.bytes[end..]);
-        let rest = simdutf8::basic::from_utf8(unit.strip_prefix(before)?).ok()?;
+        let rest = strip_prefix(unit, before)?;
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
         let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
-        (unit[before.len() + end..].starts_with(after)).then_some(())?;
+        (unit.as_bytes()[before.len() + end..].starts_with(after)).then_some(())?;
         let found = find(name)?;
         Some((last_payload(encoding, rest)?, found))
     }
@@ -113,8 +113,13 @@ impl Head {
 
 /// Where a text is in the unit that contains it.
 fn part(unit: &[u8], text: &str) -> Range<usize> {
-    let start = (text.as_ptr() as usize).wrapping_sub(unit.as_ptr() as usize);
+    let start = offset(unit, text.as_bytes());
     start..start.saturating_add(text.len())
+}
+
+#[inline]
+fn strip_prefix<'a>(unit: &'a str, prefix: &[u8]) -> Option<&'a str> {
+    unit.get(prefix.len()..).filter(|_| unit.as_bytes().starts_with(prefix))
 }
 
 #[inline]
@@ -138,18 +143,18 @@ mod tests {
         let mut head = Head::default();
         let Some(Ok(command)) = encoding.parse(first.as_bytes()) else { return (false, false) };
         head.learn(first.as_bytes(), &command);
-        let same = head.payload(encoding, second.as_bytes());
+        let same = head.payload(encoding, second);
         if let Some(payload) = same {
             let name = command.text("channel").expect("a text").expect("an argument");
             agrees(encoding, second, &name, payload);
         }
         // Rejects names that end elsewhere or are written in another way, as a look-up of existing channels would.
         let find = |name| channel_str(name).is_ok().then_some(name);
-        let any = head.payload_elsewhere(encoding, second.as_bytes(), find);
+        let any = head.payload_elsewhere(encoding, second, find);
         if let Some((payload, name)) = any {
             agrees(encoding, second, name, payload);
             head.rename(name);
-            assert_eq!(head.payload(encoding, second.as_bytes()), Some(payload));
+            assert_eq!(head.payload(encoding, second), Some(payload));
         }
         (same.is_some(), any.is_some())
     }
@@ -199,10 +204,10 @@ mod tests {
         let first = line("k-1", "1");
         let Some(Ok(command)) = Encoding::Json.parse(first.as_bytes()) else { panic!("a command") };
         head.learn(first.as_bytes(), &command);
-        assert_eq!(head.payload(Encoding::Json, first.as_bytes()), None, "the same key is no new message");
+        assert_eq!(head.payload(Encoding::Json, &first), None, "the same key is no new message");
         head.learn_key(first.as_bytes(), &command);
         let next = |line: &str| {
-            let found = head.payload_elsewhere(Encoding::Json, line.as_bytes(), |key| Some(key.to_owned()));
+            let found = head.payload_elsewhere(Encoding::Json, line, |key| Some(key.to_owned()));
             found.map(|(payload, key)| (payload.to_str().into_owned(), key))
         };
         assert_eq!(next(&line("k-2", "[2]")), Some(("[2]".to_owned(), "k-2".to_owned())));

@@ -8,6 +8,7 @@ pub mod lossy;
 mod payload;
 pub mod scan;
 pub mod text;
+mod utf8;
 
 use crate::command::Command;
 use crate::limits::Limits;
@@ -18,6 +19,7 @@ use crate::reply::Reply;
 pub use head::Head;
 pub use json::Misread;
 pub use payload::{Payload, PayloadBuf, PayloadKind};
+pub use utf8::Utf8Window;
 
 /// The encoding of a connection. The first byte decides it, for the whole connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

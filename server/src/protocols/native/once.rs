@@ -79,7 +79,7 @@ impl Session {
     /// Fast path for a publish that looks like the last one, except for its key. Returns whether it applied.
     pub(super) fn publish_next_key<'b>(
         &mut self,
-        unit: &'b [u8],
+        unit: &'b str,
         run: &mut Run<'b>,
         server: &Server,
         batch: &mut Batch,

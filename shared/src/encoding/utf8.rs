@@ -1,0 +1,75 @@
+//! UTF-8 validation of many short units in one pass.
+
+/// How many bytes are validated ahead. Measured: a pass over 130 bytes costs as much as 600 more bytes in a longer one.
+const WINDOW: usize = 8 << 10;
+
+/// Converts consecutive parts of one buffer to text.
+#[derive(Debug, Default)]
+pub struct Utf8Window<'a> {
+    buffer: &'a [u8],
+    /// The part of the buffer that was validated last.
+    valid: &'a str,
+}
+
+impl<'a> Utf8Window<'a> {
+    /// Creates a window over `buffer`. Nothing is validated yet.
+    pub fn new(buffer: &'a [u8]) -> Utf8Window<'a> {
+        Utf8Window { buffer, valid: "" }
+    }
+
+    /// Returns `part` as text, or `None` if it is not UTF-8. This is fastest for parts of the buffer in ascending order.
+    #[inline]
+    pub fn text(&mut self, part: &'a [u8]) -> Option<&'a str> {
+        self.validated(part).or_else(|| self.validate(part))
+    }
+
+    #[inline]
+    fn validated(&self, part: &[u8]) -> Option<&'a str> {
+        self.valid.get(offset(self.valid.as_bytes(), part)..)?.get(..part.len())
+    }
+
+    fn validate(&mut self, part: &'a [u8]) -> Option<&'a str> {
+        let rest = self.buffer.get(offset(self.buffer, part)..).unwrap_or_default();
+        if part.len() < rest.len().min(WINDOW) {
+            // The window must not split a character, which has at most three continuation bytes.
+            let is_boundary = |end: &usize| rest.get(*end).is_none_or(|byte| byte & 0xc0 != 0x80);
+            let end = (WINDOW - 3..=WINDOW).rfind(is_boundary).unwrap_or(WINDOW).min(rest.len());
+            match simdutf8::basic::from_utf8(&rest[..end]) {
+                Ok(valid) => self.valid = valid,
+                // There are other bytes between the units, such as the lengths of frames.
+                Err(_) => self.buffer = &[],
+            }
+        }
+        self.validated(part).or_else(|| simdutf8::basic::from_utf8(part).ok())
+    }
+}
+
+/// Returns the offset of `part` in `whole`. It is out of bounds if `part` starts elsewhere.
+#[inline]
+pub(super) fn offset(whole: &[u8], part: &[u8]) -> usize {
+    (part.as_ptr() as usize).wrapping_sub(whole.as_ptr() as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn agrees_with_the_standard_library(
+            text in "[aü€😀]{0,6000}",
+            damage in proptest::option::of(any::<prop::sample::Index>()),
+            length in 1..300_usize,
+        ) {
+            let mut buffer = text.into_bytes();
+            if let Some(index) = damage {
+                buffer.insert(index.index(buffer.len() + 1), 0xff);
+            }
+            let mut window = Utf8Window::new(&buffer);
+            for part in buffer.chunks(length).chain([b"elsewhere".as_slice(), b"\xff"]) {
+                prop_assert_eq!(window.text(part), std::str::from_utf8(part).ok());
+            }
+        }
+    }
+}
