@@ -2,7 +2,7 @@
 //! with the same format.
 
 use hubbub_shared::encoding::{Encoding, MessageRef, Out};
-use hubbub_shared::message::Item;
+use hubbub_shared::message::{push_run, Item};
 
 /// How the clients of one protocol are written to. Each protocol defines one as a static; two formats are equal if
 /// they are the same static.
@@ -76,10 +76,7 @@ macro_rules! native {
         Format {
             name: $name,
             message: |message, _, out| Encoding::$encoding.push_message(message, out),
-            run: Some(|first, items, out| {
-                let messages = items.iter().enumerate().map(|(n, item)| item.in_run(first, n));
-                Encoding::$encoding.push_messages(messages, out);
-            }),
+            run: Some(|first, items, out| push_run(Encoding::$encoding, first, items, out)),
             push: |what, out| Encoding::$encoding.push(what, out),
             verbatim: Some(Verbatim {
                 payload: |message| Encoding::$encoding.verbatim(message.payload).map(str::as_bytes),

@@ -155,6 +155,7 @@ pub fn push_spaced(raw: &str, out: &mut Vec<u8>) {
 }
 
 /// Appends a payload as a JSON value on one line.
+#[inline]
 pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
         Payload::Text(text) => push_json_string(text, out),
@@ -195,36 +196,37 @@ fn has_line_feed(raw: &str) -> bool {
     memchr::memchr(b'\n', raw.as_bytes()).is_some()
 }
 
-/// Appends the objects of consecutive messages to one buffer.
+/// Appends the parts before the payloads of consecutive messages to one buffer.
 ///
-/// The parts before their payloads differ only in `seq` and `id`, so most of them are copies of an earlier one.
-#[derive(Default)]
-pub(super) struct Sequence {
+/// They differ only in `seq` and `id`, so most of them are copies of an earlier one.
+pub(crate) struct Heads<'a> {
+    first: &'a MessageRef<'a>,
     /// The part of the buffer that is copied, and the offset of the last digit of its `seq`.
     template: Option<(Range<usize>, usize)>,
 }
 
-impl Sequence {
-    /// Like [`push_message`]. The message must follow the previous one: same channel, publisher and time, and the next `seq`.
+impl<'a> Heads<'a> {
+    pub(crate) fn new(first: &'a MessageRef<'a>) -> Heads<'a> {
+        Heads { first, template: None }
+    }
+
+    /// Appends that of the message `n` after the first. `n` must count up from 0.
     #[inline]
-    pub(super) fn push(&mut self, message: &MessageRef<'_>, out: &mut Vec<u8>) {
-        let (start, digit) = (out.len(), (message.seq % 10) as u8);
-        match &self.template {
-            Some((template, last_digit)) if digit > 0 => {
-                out.extend_from_within(template.clone());
-                out[start + (last_digit - template.start)] = b'0' + digit;
-                if let Some(id) = message.id {
-                    let (id, end) = (id.to_text(), out.len() - BEFORE_DATA.len());
-                    out[end - id.len()..end].copy_from_slice(&id);
-                }
-            }
-            _ => {
-                let last_digit = push_before_payload(message, out);
-                self.template = Some((start..out.len(), last_digit));
-            }
+    pub(crate) fn push(&mut self, n: usize, out: &mut Vec<u8>) {
+        let (start, seq) = (out.len(), self.first.seq + n as u64);
+        let Some((template, last_digit)) = self.template.as_ref().filter(|_| !seq.is_multiple_of(10)) else {
+            let id = self.first.id.map(|first| first.after(n));
+            let last_digit = push_before_payload(&MessageRef { seq, id, ..*self.first }, out);
+            self.template = Some((start..out.len(), last_digit));
+            return;
+        };
+
+        out.extend_from_within(template.clone());
+        out[start + (last_digit - template.start)] = b'0' + (seq % 10) as u8;
+        if let Some(first) = self.first.id {
+            let (id, end) = (first.after(n).to_text(), out.len() - BEFORE_DATA.len());
+            out[end - id.len()..end].copy_from_slice(&id);
         }
-        push_payload(message.payload, out);
-        push_after_payload(message, out);
     }
 }
 
@@ -252,18 +254,23 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) -
 }
 
 /// Writes the part of [`push_message`] after the payload.
-#[inline]
 pub(super) fn push_after_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    if let Some(via) = message.via {
+    push_tail(message.via, message.headers, message.reply, out);
+}
+
+/// Writes the optional fields of a message, and the closing brace.
+#[inline]
+pub(crate) fn push_tail(via: Option<&str>, headers: Option<&str>, reply: Option<&str>, out: &mut Vec<u8>) {
+    if let Some(via) = via {
         out.extend_from_slice(br#","via":""#);
         out.extend_from_slice(via.as_bytes());
         out.push(b'"');
     }
-    if let Some(headers) = message.headers {
+    if let Some(headers) = headers {
         out.extend_from_slice(br#","headers":"#);
         push_payload(Payload::Json(headers), out);
     }
-    if let Some(reply) = message.reply {
+    if let Some(reply) = reply {
         out.extend_from_slice(br#","reply":""#);
         out.extend_from_slice(reply.as_bytes());
         out.push(b'"');

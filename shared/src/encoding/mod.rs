@@ -169,32 +169,24 @@ impl Encoding {
     /// Appends a channel message: the same as [`Encoding::push`], but faster.
     #[inline]
     pub fn push_message(self, message: &MessageRef<'_>, out: &mut Vec<u8>) {
-        self.push_next(&mut json::Sequence::default(), message, out);
-    }
-
-    /// Appends consecutive messages of one run. They have the same channel, publisher, origin and time, and `seq` counts up.
-    #[inline]
-    pub fn push_messages<'a>(self, messages: impl Iterator<Item = MessageRef<'a>>, out: &mut Vec<u8>) {
-        let mut sequence = json::Sequence::default();
-        for message in messages {
-            self.push_next(&mut sequence, &message, out);
+        match self {
+            Encoding::Text => text::push_message(message, out),
+            Encoding::Json | Encoding::Frame => self.push_object(out, |out| json::push_message(message, out)),
         }
     }
 
+    /// Appends the JSON object that `write` appends, as a frame or else as a line.
     #[inline]
-    fn push_next(self, sequence: &mut json::Sequence, message: &MessageRef<'_>, out: &mut Vec<u8>) {
-        match self {
-            Encoding::Text => text::push_message(message, out),
-            Encoding::Json => {
-                sequence.push(message, out);
-                out.push(b'\n');
-            }
-            Encoding::Frame => {
-                let at = out.len();
-                out.extend_from_slice(&[0; 4]);
-                sequence.push(message, out);
-                set_frame_length(out, at, 0);
-            }
+    pub(crate) fn push_object(self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        let at = out.len();
+        if self == Encoding::Frame {
+            out.extend_from_slice(&[0; 4]);
+        }
+        write(out);
+        if self == Encoding::Frame {
+            set_frame_length(out, at, 0);
+        } else {
+            out.push(b'\n');
         }
     }
 
@@ -394,41 +386,6 @@ fn too_large(what: &str, max: usize, got: Option<usize>) -> Refusal {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-
-    proptest! {
-        #[test]
-        fn a_run_is_encoded_like_its_single_messages(
-            digits in 0..19_u32,
-            below in 0..30_u64,
-            place in proptest::option::of(0..1_u64 << 50),
-            texts in proptest::collection::vec(".{0,8}", 0..40),
-        ) {
-            let first = MessageRef {
-                channel: "ops.disk",
-                from: "ann",
-                seq: 10_u64.pow(digits).saturating_sub(below),
-                id: place.map(|place| MessageId { place, server: 7 }),
-                origin: "alpha-1",
-                at: "2026-01-02T03:04:05.678Z",
-                payload: Payload::Text(""),
-                via: None,
-                headers: None,
-                reply: None,
-            };
-            let messages = texts.iter().enumerate().map(|(n, text)| MessageRef {
-                seq: first.seq + n as u64,
-                id: first.id.map(|id| id.after(n)),
-                payload: Payload::Text(text),
-                ..first
-            });
-            for encoding in Encoding::ALL {
-                let (mut together, mut singly) = (b"earlier".to_vec(), b"earlier".to_vec());
-                encoding.push_messages(messages.clone(), &mut together);
-                messages.clone().for_each(|message| encoding.push_message(&message, &mut singly));
-                prop_assert_eq!(together, singly);
-            }
-        }
-    }
 
     fn small() -> Limits {
         Limits { max_line: 20, max_frame: 40, ..Limits::default() }

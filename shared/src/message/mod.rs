@@ -1,8 +1,10 @@
 //! What a publisher sends: a payload, headers and a reply channel. [`Message`] can own them, and is what the server stores
 //! and queues. [`Item`] only borrows them, for the fan-out and the history.
 
-pub(crate) mod headers;
+pub(crate) mod encode;
+pub mod headers;
 
+pub use encode::push_run;
 pub use headers::{Headers, BASE64};
 
 use crate::encoding::{MessageRef, Payload, PayloadBuf, PayloadKind};
