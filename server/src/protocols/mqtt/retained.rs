@@ -7,6 +7,8 @@
 //! only then saved. It is rolled back if its publisher is refused.
 
 mod cache;
+#[cfg(test)]
+mod tests;
 
 use super::packet_ids::PacketIds;
 use super::quota;
@@ -84,7 +86,7 @@ impl Completion for Staged {
         if let Some(refusal) = failure {
             state.refuse(&update, refusal);
         } else if store.barrier.get().is_none() {
-            state.cache.commit(&update.channel, update.number);
+            state.cache.commit(&update.channel, update.number, 0);
         } else {
             state.awaited.push(update);
             state.save_within(Duration::ZERO, Instant::now());
@@ -133,7 +135,6 @@ impl RetainedStore {
             retained: self.clone(),
             engine: engine.clone(),
             cursor: FeedCursor::default(),
-            saved_ms: 0,
             has_expired: false,
         };
         task.refresh().await?;
@@ -180,8 +181,9 @@ impl RetainedStore {
         if self.barrier.get().is_none() {
             state.cache.put_stored(&channel, message);
         } else if !is_blind || state.cache.unsaved().len() < MAX_BLIND_DELETIONS {
-            state.cache.replace(&channel, message);
-            if state.save_within(WRITE_BEHIND, Instant::now()) {
+            let now = Instant::now();
+            state.cache.replace(&channel, message, now);
+            if state.save_within(WRITE_BEHIND, now) {
                 self.wake.notify(1);
             }
         }
@@ -198,7 +200,7 @@ impl RetainedStore {
     ) -> CommitReceipt {
         let (channel, message) = (Arc::from(channel), retain(draft, owner));
         let mut state = self.state.lock();
-        let number = state.cache.push(&channel, message);
+        let number = state.cache.push(&channel, message, Instant::now());
         state.staged.insert(number);
         CommitReceipt::with_completion(Staged(self.clone(), Awaited { channel, number, publisher }))
     }
@@ -264,8 +266,6 @@ struct Task {
     engine: Engine,
     /// The version of the table that the cache reflects.
     cursor: FeedCursor,
-    /// The database time of the previous save, in milliseconds since the Unix epoch.
-    saved_ms: i64,
     /// Whether the table may have expired rows.
     has_expired: bool,
 }
@@ -323,7 +323,7 @@ impl Task {
         let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
 
         let has_expired = self.has_expired && store.may_expire();
-        let (batch, not_before_ms) = (updates.clone(), self.saved_ms);
+        let batch = updates.clone();
         let work = move |sql: &mut dyn hubbub_store::Transaction| {
             if has_expired {
                 retained::delete_expired(sql)?;
@@ -335,8 +335,9 @@ impl Task {
                 channel,
                 message: update.message.as_deref().map(Cached::to_row),
                 at: update.at,
+                not_before_ms: update.not_before_ms,
             });
-            retained::save(sql, &updates.collect::<Vec<_>>(), not_before_ms)
+            retained::save(sql, &updates.collect::<Vec<_>>())
         };
         let saved =
             if awaited.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
@@ -345,14 +346,16 @@ impl Task {
         state.cannot_write = saved.is_err();
         match saved {
             Ok(saved) => {
-                updates.iter().for_each(|(channel, update)| state.cache.commit(channel, update.number));
+                for ((channel, update), published_ms) in updates.iter().zip(saved.published_ms) {
+                    state.cache.commit(channel, update.number, published_ms);
+                }
                 for (channel, winner) in saved.superseded {
                     state.cache.put_stored(&channel.into(), winner.map(Cached::from_row));
                 }
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
                 }
-                self.saved_ms = saved.now_ms;
+                state.cache.saved_ms = saved.now_ms;
                 self.has_expired &= !has_expired;
                 self.engine.hints.announce(Hint::Retained);
             }

@@ -32,6 +32,9 @@ pub struct Update<'a> {
     pub message: Option<Retained>,
     /// When it was published.
     pub at: Instant,
+    /// The earliest time to record for it, in milliseconds since the Unix epoch. Converting `at` to the database clock is
+    /// imprecise, so this keeps it in order with the caller's earlier updates of the channel.
+    pub not_before_ms: i64,
 }
 
 /// The result of [`save`].
@@ -41,6 +44,8 @@ pub struct Saved {
     pub versions: Range<i64>,
     /// The database clock, in milliseconds since the Unix epoch.
     pub now_ms: i64,
+    /// When each update was published by the database clock, in the order of the updates.
+    pub published_ms: Vec<i64>,
     /// The channels that have a later update, with their current message.
     pub superseded: Vec<(String, Option<Retained>)>,
 }
@@ -58,16 +63,15 @@ pub struct Summary {
     pub expires_ms: Option<i64>,
 }
 
-/// Applies updates of distinct channels. Pass the caller's previous [`Saved::now_ms`] as `not_before_ms`, so that its own
-/// updates keep their order.
-pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>], not_before_ms: i64) -> Result<Saved, Error> {
+/// Applies updates of distinct channels. Skips those whose channel has a later one.
+pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<Saved, Error> {
     lock_hub(sql)?;
     let now = Instant::now();
     let version = feed::advance(sql, FEED)?;
     // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
     let published_ms = |update: &Update<'_>| {
         let age_ms = now.saturating_duration_since(update.at).as_millis() as i64;
-        (version.now_ms - age_ms).max(not_before_ms).min(version.now_ms)
+        (version.now_ms - age_ms).max(update.not_before_ms).min(version.now_ms)
     };
 
     let channels: Vec<String> = updates.iter().map(|update| update.channel.to_owned()).collect();
@@ -90,6 +94,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>], not_before_ms: i64) -> Re
     Ok(Saved {
         versions: version.number - 1..version.number,
         now_ms: version.now_ms,
+        published_ms: updates.iter().map(published_ms).collect(),
         superseded: superseded.into_iter().map(winner).collect::<Result<_, Error>>()?,
     })
 }

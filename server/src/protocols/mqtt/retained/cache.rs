@@ -54,6 +54,8 @@ pub struct Buffered {
     pub message: Option<Arc<Cached>>,
     /// When it was published.
     pub at: Instant,
+    /// A database time that precedes its publication, but none of this server's saved updates of the channel.
+    pub not_before_ms: i64,
 }
 
 /// The cache.
@@ -63,6 +65,8 @@ pub struct Cache {
     pub messages: BTreeMap<Arc<str>, Arc<Cached>>,
     /// The bytes of `messages` that each tenant holds.
     pub usage: Usage,
+    /// The database time of the previous save, in milliseconds since the Unix epoch.
+    pub saved_ms: i64,
     expiries: BTreeSet<(i64, Arc<str>)>,
     unsaved: HashMap<Arc<str>, Unsaved>,
     last_number: u64,
@@ -82,9 +86,10 @@ impl Cache {
     }
 
     /// Applies an update that may be rolled back, and returns its number.
-    pub fn push(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) -> u64 {
+    pub fn push(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>, at: Instant) -> u64 {
         self.last_number += 1;
-        let update = Buffered { number: self.last_number, message: message.clone(), at: Instant::now() };
+        let update =
+            Buffered { number: self.last_number, message: message.clone(), at, not_before_ms: self.saved_ms };
         let stored = self.put(channel, message);
         let create = || Unsaved { stored, updates: Vec::with_capacity(1) };
         self.unsaved.entry(channel.clone()).or_insert_with(create).updates.push(update);
@@ -92,18 +97,21 @@ impl Cache {
     }
 
     /// Applies an update that is never rolled back, so that it replaces all earlier states.
-    pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>) {
+    pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<Cached>>, at: Instant) {
         self.unsaved.remove(channel);
         self.put(channel, None);
-        self.push(channel, message);
+        self.push(channel, message, at);
     }
 
-    /// Records that an update is saved, which makes earlier ones obsolete.
-    pub fn commit(&mut self, channel: &Arc<str>, number: u64) {
+    /// Records that an update is saved with the time `published_ms`. Earlier ones are obsolete, and later ones must follow it.
+    pub fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
         self.remove_updates(channel, |unsaved| {
             let count = unsaved.updates.partition_point(|update| update.number <= number);
             if let Some(saved) = unsaved.updates.drain(..count).next_back() {
                 unsaved.stored = saved.message;
+            }
+            for later in &mut unsaved.updates {
+                later.not_before_ms = later.not_before_ms.max(published_ms);
             }
         });
     }
@@ -171,9 +179,10 @@ mod tests {
 
     #[test]
     fn a_rollback_restores_the_latest_state_that_remains() {
-        let (mut cache, channel) = (Cache::default(), Arc::from("a"));
+        let (mut cache, channel, now) = (Cache::default(), Arc::from("a"), Instant::now());
         let latest = |cache: &Cache| cache.messages["a"].draft.to_bytes().into_owned();
-        let [first, second, third] = [message("1"), message("2"), None].map(|it| cache.push(&channel, it));
+        let [first, second, third] =
+            [message("1"), message("2"), None].map(|it| cache.push(&channel, it, now));
         cache.put_stored(&channel, message("stored"));
 
         cache.roll_back(&channel, second);
@@ -183,9 +192,9 @@ mod tests {
         cache.roll_back(&channel, first);
         assert_eq!(latest(&cache), b"stored");
 
-        let [first, second, third] = ["1", "2", "3"].map(|text| cache.push(&channel, message(text)));
-        cache.commit(&channel, second);
-        cache.commit(&channel, first);
+        let [first, second, third] = ["1", "2", "3"].map(|text| cache.push(&channel, message(text), now));
+        cache.commit(&channel, second, 0);
+        cache.commit(&channel, first, 0);
         assert_eq!(latest(&cache), b"3");
         cache.roll_back(&channel, third);
         assert_eq!((latest(&cache), cache.unsaved().len()), (b"2".to_vec(), 0));
