@@ -104,7 +104,12 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
     rt::spawn(engine::run_completions(store.clone(), writer.clone()));
     if is_shared {
         let (on_disk, services) = (store.clone(), server.services.clone());
-        let on_disk = OnDisk { store: on_disk, services, server: hub.channels.history.id(0).server };
+        let on_disk = OnDisk {
+            store: on_disk,
+            services,
+            server: hub.channels.history.id(0).server,
+            is_failing: Arc::default(),
+        };
         let _ = server.services.archive.set(Arc::new(on_disk));
         rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
     }

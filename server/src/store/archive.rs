@@ -11,6 +11,7 @@ use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::{channels, retention};
 use hubbub_store::{Error, Range, Reader, Record, Transaction};
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// Messages and bytes of one page. A guess at a millisecond.
@@ -27,17 +28,22 @@ pub struct OnDisk {
     pub services: Arc<Services>,
     /// The number of this server in the ids of messages.
     pub server: u16,
+    /// Whether the last query has failed. Only the first of consecutive failures is logged as an error.
+    pub is_failing: Arc<AtomicBool>,
 }
 
 impl Archive for OnDisk {
     fn look_up(&self, question: u64, tenant: u64, what: LookUp) {
-        let (services, server) = (self.services.clone(), self.server);
+        let (services, server, is_failing) = (self.services.clone(), self.server, self.is_failing.clone());
         self.store.read_for(tenant, move |reader| -> Then {
             if !services.awaits_archive(question) {
                 return Box::new(|_, _| {});
             }
-            let answer = find(reader, &what, server).map_err(|error| {
-                log::error!("cannot read from the database: {error}");
+            let answer = find(reader, &what, server);
+            let was_failing = is_failing.swap(answer.is_err(), Ordering::Relaxed);
+            let answer = answer.map_err(|error| {
+                let level = if was_failing { log::Level::Debug } else { log::Level::Error };
+                log::log!(level, "cannot read from the database: {error}");
                 unreadable()
             });
             Box::new(move |hub, batch| services.archive_answers(hub, question, answer, batch))
