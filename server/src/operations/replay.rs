@@ -16,7 +16,8 @@ use crate::cluster::lists;
 use crate::cluster::questions::Question;
 use crate::rt;
 use crate::services::{
-    message_bytes, unreadable, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo, DISK_DEADLINE,
+    message_bytes, unreadable, Answers, Asked, Finished, LookUp, NewQuestion, Page, ReplyTo, DATABASE,
+    DISK_DEADLINE,
 };
 use hubbub_hub::{is_servers_own, memory, Batch, Client, Handler, Hub, Stamp, Subscription, Take};
 use hubbub_shared::cursor::Cursor;
@@ -161,7 +162,7 @@ impl Replay {
             let response = self.response.lock().take();
             if let Some((mut page, missing)) = response {
                 self.is_requested = false;
-                if missing.contains(&hub.name) {
+                if missing.iter().any(|name| name == DATABASE) {
                     self.tries += 1;
                     if self.tries < MAX_TRIES {
                         continue;
@@ -281,9 +282,9 @@ impl Replay {
         let text = serde_json::to_string(&question).unwrap_or_default();
         let response = self.response.clone();
         let finish = move |from: Answers<'_>| {
-            let (mut missing, own) = (from.missing.clone(), from.hub.name.clone());
+            let mut missing = from.missing.clone();
             let (page, has_failed) = lists::page(local, from);
-            missing.extend(has_failed.then_some(own));
+            missing.extend(has_failed.then(|| DATABASE.to_owned()));
             *response.lock() = Some((page, missing));
             Ok(Finished::GoesOn)
         };

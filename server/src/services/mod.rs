@@ -12,7 +12,7 @@ mod service;
 pub use pending::{Answers, Finished, ReplyTo};
 pub use remote::{
     message_bytes, unreadable, Archive, Asked, LookUp, NewQuestion, Offer, Page, RemoteRequest, RemoteServer,
-    RetentionWindow, ASK_SERVER, DISK_DEADLINE,
+    RetentionWindow, ASK_SERVER, DATABASE, DISK_DEADLINE,
 };
 
 use dispatch::{builtin, builtins, reply, Dispatch};

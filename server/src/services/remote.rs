@@ -196,6 +196,9 @@ pub fn message_bytes(message: &Message) -> usize {
 /// How long the database may take to answer a question. A guess: a disk that is very busy.
 pub const DISK_DEADLINE: Duration = Duration::from_secs(10);
 
+/// The name of the database among the sources that did not answer. No server can have it, because it contains a space.
+pub const DATABASE: &str = "the database";
+
 /// Returns the error of a read that the database has failed, or not answered within [`DISK_DEADLINE`].
 pub fn unreadable() -> Refusal {
     Refusal::new(Code::Storage, "the database cannot be read right now; try again later")
