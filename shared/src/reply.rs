@@ -246,7 +246,7 @@ pub struct ChannelInfo {
     pub topic: String,
     /// Clients that receive its messages, including those subscribed by wildcard.
     pub subscribers: u64,
-    /// Messages that the running servers have accepted since its creation. At least the stored ones, if it is durable.
+    /// Messages that the running servers have accepted, including their previous runs, or the stored ones if these are more.
     pub messages: u64,
     /// When it was created, UTC with milliseconds.
     pub created_at: String,
@@ -266,7 +266,7 @@ pub struct ChannelsReply {
     /// Whether a limit cut the list.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// Servers that did not answer in time. Their rows are missing.
+    /// Servers that did not answer in time, and `the database` if it could not be read. Their rows are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }

@@ -155,16 +155,24 @@ pub fn who(channel: String, view: View) -> Listing<ClientsReply> {
 }
 
 /// Returns the text before a pattern's first wildcard. The channels that it covers begin with it, and so are adjacent.
-fn literal_prefix(pattern: &Pattern) -> &str {
+pub fn literal_prefix(pattern: &Pattern) -> &str {
     pattern.as_str().split(['*', '>']).next().unwrap_or_default()
+}
+
+/// Returns the name after which a list of channels starts. Without a prefix, it skips the hub's own, which begin with `$`.
+pub fn list_start(prefix: &str) -> &'static str {
+    if prefix.is_empty() {
+        "%"
+    } else {
+        ""
+    }
 }
 
 /// The channels of this server, in alphabetical order. Without a pattern, those of the hub are left out.
 pub fn channels(pattern: Option<Pattern>, view: View) -> Listing<ChannelsReply> {
     let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
     let mut rows = Rows::new(MAX_LIST_ROWS);
-    // The names of the hub's own channels are less than this.
-    let mut last: Arc<str> = if prefix.is_empty() { "%".into() } else { "".into() };
+    let mut last: Arc<str> = list_start(&prefix).into();
     let (first, mut default_retention) = (prefix.clone(), None);
     Box::new(move |hub, _, batch| loop {
         let from = if *last == *"" { Bound::Included(&*first) } else { Bound::Excluded(&*last) };
@@ -456,7 +464,7 @@ pub(super) fn cut<T>(rows: &mut Vec<T>, limit: usize, max_bytes: usize, bytes: i
 }
 
 /// The approximate size of a channel's row in a reply.
-fn channel_bytes(channel: &ChannelInfo) -> usize {
+pub fn channel_bytes(channel: &ChannelInfo) -> usize {
     200 + channel.name.len() + 2 * channel.topic.len()
 }
 

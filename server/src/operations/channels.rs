@@ -1,15 +1,11 @@
-//! Commands about channels: which exist, who is subscribed, what was published.
+//! Commands about channels: who is subscribed, what was published.
 
-use super::context::{
-    gather, gather_with, in_parts, later, moment, when_known, Asker, Call, Caller, Outcome, Result,
-};
+use super::context::{gather, in_parts, moment, when_known, Asker, Call, Caller, Outcome, Result};
 use super::groups::{self, terms};
 use super::replay::{Replay, Start};
 use super::{transfer, Server};
-use crate::access::View;
 use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
-use crate::rt;
 use hubbub_hub::{is_servers_own, Batch, Client, Since, Subscription, Terms};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
@@ -18,54 +14,14 @@ use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_shared::reply::{ChannelsReply, Reply, SubscribedReply};
-use hubbub_store::repository::channels;
+use hubbub_shared::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 /// Subscriptions that are made at a time. A guess.
 const PART: usize = 32;
 /// The cost of a subscription, in the batch's unit of work. Measured.
 const SUBSCRIBED: usize = 512;
-/// How long `channels` waits for the database, before it replies with the counts of the servers alone. A guess.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
-
-pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
-    let matching = call.command.text("match")?.map(|p| p.into_owned());
-    let pattern = matching.as_deref().map(Pattern::parse).transpose()?;
-    let mut here = lists::channels(pattern, View::new(&call.server.access, call.caller.login.clone()));
-    in_parts(call, move |asker| {
-        let list = here(&asker.server.hub, &asker.server.services, asker.batch)?.unwrap_or_default();
-        Some(gather_channels(asker, Question::Channels { matching: matching.clone() }, list))
-    })
-}
-
-/// Merges this server's channels with those of the others. Each server counts only the messages that it has accepted,
-/// so the sum for a durable channel is raised to the number of its stored messages.
-fn gather_channels(asker: Asker<'_>, question: Question, list: ChannelsReply) -> Result<Outcome> {
-    let durable: Vec<_> =
-        list.channels.iter().filter(|row| row.durable).map(|row| row.name.clone()).collect();
-    let finish = move |asker: Asker<'_>, stored: HashMap<String, u64>| {
-        let to = asker.server.cluster.everyone();
-        gather_with(asker, question, Some(list), to, move |list| {
-            for row in &mut list.channels {
-                row.messages = row.messages.max(stored.get(&row.name).copied().unwrap_or(0));
-            }
-        })
-    };
-    let Some(store) =
-        asker.server.store.as_ref().filter(|_| !durable.is_empty() && asker.caller.client.is_some())
-    else {
-        return finish(asker, HashMap::new());
-    };
-
-    let tenant = asker.server.tenant_of(asker.caller).id;
-    let stored = store.query(tenant, move |sql| channels::stored_messages(sql, &durable));
-    let stored = rt::before(Instant::now() + COUNT_TIMEOUT, stored);
-    later(asker, stored, |asker, stored| finish(asker, stored.and_then(Result::ok).unwrap_or_default()))
-}
 
 /// The patterns of a `subscribe` or `unsubscribe`. In JSON they are in `channel` or `channels`.
 fn patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {

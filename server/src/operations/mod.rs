@@ -4,6 +4,7 @@
 mod access;
 mod acl_change;
 mod admission;
+mod channel_list;
 mod channels;
 mod clients;
 mod context;
@@ -90,7 +91,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Ban => access::ban,
         Op::Unban => access::unban,
         Op::Drain | Op::Shutdown => server::drain,
-        Op::Channels => channels::channels,
+        Op::Channels => channel_list::channels,
         Op::Create => metadata::create,
         Op::Delete => metadata::delete,
         Op::Topic => metadata::topic,

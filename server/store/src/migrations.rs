@@ -27,6 +27,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/018_empty_staging.sql"),
     include_str!("../migrations/019_session_overflow.sql"),
     include_str!("../migrations/020_eviction_watermark.sql"),
+    include_str!("../migrations/021_channel_order.sql"),
     // Append here.
 ];
 

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `= ANY($1)` | membership in a list parameter |
 //! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks; SQLite has one writer at a time and needs none |
+//! | `COLLATE "C"` | comparison of texts by their bytes |
 //! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
 //! | `message.bytes` | [`crate::Record::bytes`], which only PostgreSQL stores |
 //!

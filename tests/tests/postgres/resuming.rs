@@ -42,7 +42,7 @@ fn the_messages_in_memory_do_not_pass_for_the_history_during_an_outage() {
     hub.client(Encoding::Json).ask("publish chat stored").ok();
     hub.terminate();
     hub.wait_end();
-    let hub = on(&url, hub::builder()).start();
+    let mut hub = on(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
     cut_off(server, &url, &hub);
     bob.ask("publish chat unsaved").ok();
@@ -56,9 +56,23 @@ fn the_messages_in_memory_do_not_pass_for_the_history_during_an_outage() {
     // A stream still gets live messages.
     let mut stream = hub.stream("/chat/json?since=all", &[]);
     let mut next = || serde_json::from_str::<serde_json::Value>(&stream.must_line()).unwrap();
-    assert_eq!([0; 3].map(|_| next()["event"].clone()), ["open", "message", "gap"]);
+    let events = [0; 3].map(|_| next());
+    assert_eq!(events.each_ref().map(|event| event["event"].clone()), ["open", "message", "gap"]);
+    assert_eq!(events[2]["message"], "the database did not answer; its earlier messages may be missing");
     bob.ask("publish chat live").ok();
     assert_eq!(next()["message"], "live");
+
+    let list = bob.ask("channels").json().clone();
+    assert_eq!(list["channels"][0]["name"], "chat");
+    assert_eq!(list["missing"][0], "the database");
+
+    // The log is complete once the server has ended.
+    hub.terminate();
+    hub.wait_end();
+    let log = hub.log();
+    let is_read_error =
+        |line: &&str| line.contains("cannot read from the database") && line.to_lowercase().contains("error");
+    assert_eq!(log.lines().filter(is_read_error).count(), 1, "{log}");
 }
 
 #[test]

@@ -116,3 +116,23 @@ fn channels_that_leave_the_memory_do_not_repeat_their_messages() {
     insist(&mut writer, "last");
     assert_eq!(reader.event().get("data"), "last");
 }
+
+#[test]
+fn the_channels_of_a_stopped_server_are_listed() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let [mut alpha, beta] = ["alpha", "beta"].map(|name| fresh(&url, name));
+    for channel in ["ops.b", "ops.a", "ops-x", "web"] {
+        alpha.client(Encoding::Json).ask(&format!("publish {channel} x")).ok();
+    }
+    alpha.terminate();
+    assert!(alpha.wait_end().success());
+
+    let names = |command: &str| -> Vec<_> {
+        let list = beta.client(Encoding::Json).ask(command).json()["channels"].clone();
+        list.as_array().unwrap().iter().map(|row| row["name"].clone()).collect()
+    };
+    assert_eq!(names("channels"), ["ops-x", "ops.a", "ops.b", "web"]);
+    assert_eq!(names("channels ops.*"), ["ops.a", "ops.b"]);
+    assert_eq!(names("channels web"), ["web"]);
+}

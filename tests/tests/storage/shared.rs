@@ -387,3 +387,36 @@ fn the_latest_message_of_each_channel_survives_a_restart(disk: &Disk) {
     stop(&mut hub);
     assert_eq!(latest(&start()), ["on", "shut"]);
 }
+
+#[test]
+fn the_channels_of_a_stopped_server_are_listed_as_far_as_the_caller_may_see_them() {
+    // A list may fill a quarter of the queue.
+    let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
+    let mut cluster = Cluster::with(2, move |_, builder| builder.args(limits));
+    cluster.wait_joined();
+    let mut writer = cluster.hub(0).operator();
+    // These sort first, and overflow the list.
+    for n in 0..100 {
+        writer.ask(&format!("publish hidden.{n} x")).ok();
+    }
+    writer.ask("publish ops one").ok();
+    writer.ask("publish ops two").ok();
+    let before = writer.ask("channels ops").json()["channels"].clone();
+    assert_eq!(before[0]["messages"], 2);
+    stop(cluster.hub_mut(0));
+
+    let mut admin = cluster.hub(1).operator();
+    assert_eq!(admin.ask("channels ops").json()["channels"], before);
+    assert_eq!(admin.ask("channels").json()["truncated"], true);
+
+    admin.ask("account add root role=admin").ok();
+    admin.ask("account add ann can=read=ops").ok();
+    let mut ann = cluster.client(1, Encoding::Json);
+    ann.ask(&format!("login {}", create_token(&mut admin))).ok();
+    let list = ann.ask("channels").json().clone();
+    assert_eq!(list["channels"], before);
+    assert_ne!(list["truncated"], true);
+
+    admin.ask("publish ops three").ok();
+    assert_eq!(ann.ask("channels").json()["channels"][0]["created_at"], before[0]["created_at"]);
+}

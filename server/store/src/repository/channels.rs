@@ -5,10 +5,9 @@
 
 use super::{attachment, feed, queue, retained, session_queue, FeedCursor};
 use crate::{Error, Keep, Param, Reader, Row, Sql, ToParam, Transaction};
-use std::collections::HashMap;
 
 const FEED: &str = "channels";
-/// Rows that [`for_each`] reads at a time. A guess: a topic has at most a kilobyte.
+/// Rows that [`for_each`] and [`with_messages`] read at a time. A guess: a topic has at most a kilobyte.
 const PAGE: usize = 1_000;
 /// The largest limit of a retention. A time in milliseconds must fit into a message's place.
 const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
@@ -59,6 +58,21 @@ impl StoredChannel {
     }
 }
 
+/// A channel that has messages in the database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Summary {
+    /// The channel's name.
+    pub name: String,
+    /// Its topic; empty if it has none.
+    pub topic: String,
+    /// Its retention, if it is durable.
+    pub retention: Option<Keep>,
+    /// The number of its stored messages, without staged ones.
+    pub messages: u64,
+    /// When it was created, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+}
+
 macro_rules! select {
     ($condition:literal) => {
         concat!(
@@ -82,10 +96,26 @@ pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
     }
 }
 
-/// Returns how many messages are stored for each of these channels that has a row.
-pub fn stored_messages(sql: &mut dyn Sql, names: &[String]) -> Result<HashMap<String, u64>, Error> {
-    let rows = sql.query("SELECT name, messages FROM channel WHERE name = ANY($1)", &[&names])?;
-    rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+/// Returns the next page of the channels that have messages and begin with `prefix`, in the order of their names' bytes.
+/// It starts after the name `after`, and is empty at the end.
+pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec<Summary>, Error> {
+    // After a deletion, `created_ms` is the time of that deletion.
+    let select = r#"SELECT name, coalesce(topic, ''), kept, keep_ms, keep_bytes, messages,
+            CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
+        FROM channel WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
+        ORDER BY name COLLATE "C" LIMIT $4"#;
+    // Names are printable ASCII.
+    let (start, end) = (prefix.max(after), format!("{prefix}\x7f"));
+    let decode = |row: &Row| {
+        Ok(Summary {
+            name: row.get(0)?,
+            topic: row.get(1)?,
+            retention: row.get::<bool>(2)?.then_some(Keep { ms: row.get(3)?, bytes: row.get(4)? }),
+            messages: row.get(5)?,
+            created_ms: row.get(6)?,
+        })
+    };
+    sql.query(select, &[&start, &end, &after, &PAGE])?.iter().map(decode).collect()
 }
 
 /// Returns the channels that were changed or deleted after a version.

@@ -86,6 +86,7 @@ fn translate(sql: &str) -> String {
     let sql = sql
         .replace("FOR UPDATE SKIP LOCKED", "")
         .replace("FOR UPDATE", "")
+        .replace(r#"COLLATE "C""#, "COLLATE BINARY")
         .replace("message.bytes", super::transaction::BYTES)
         .replace("now_ms()", "CAST(unixepoch('subsec') * 1000 AS INTEGER)");
 

@@ -1,0 +1,141 @@
+//! The command `channels`: merges the channels in the memory of all servers with those in the database.
+
+use super::context::{gather_with, in_parts, later, Asker, Call, Outcome, Result};
+use crate::access::View;
+use crate::cluster::lists;
+use crate::cluster::questions::Question;
+use crate::services::DATABASE;
+use crate::store::Store;
+use crate::{retention, rt};
+use hubbub_hub::{Retention, Stamp};
+use hubbub_shared::access::Kind;
+use hubbub_shared::limits::MAX_LIST_ROWS;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::reply::{ChannelInfo, ChannelsReply};
+use hubbub_store::repository::channels::{self, Summary};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long `channels` waits for the database, before it replies with the channels of the servers alone. A guess.
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn channels(call: Call<'_>) -> Result<Outcome> {
+    let pattern = call.command.text("match")?.as_deref().map(Pattern::parse).transpose()?;
+    let mut here =
+        lists::channels(pattern.clone(), View::new(&call.server.access, call.caller.login.clone()));
+    in_parts(call, move |asker| {
+        let list = here(&asker.server.hub, &asker.server.services, asker.batch)?.unwrap_or_default();
+        Some(gather(asker, pattern.clone(), list))
+    })
+}
+
+/// Completes this server's list with those of the database and of the other servers.
+fn gather(asker: Asker<'_>, pattern: Option<Pattern>, here: ChannelsReply) -> Result<Outcome> {
+    let question = Question::Channels { matching: pattern.as_ref().map(Pattern::to_string) };
+    let finish = move |asker: Asker<'_>, stored: Option<ChannelsReply>| {
+        let mut to = asker.server.cluster.everyone();
+        if stored.is_none() {
+            to.missing.push(DATABASE.to_owned());
+        }
+        gather_with(asker, question, Some(here), to, move |list| add_stored(list, stored.unwrap_or_default()))
+    };
+    let Some(store) = asker.server.store.clone().filter(|_| asker.caller.client.is_some()) else {
+        return finish(asker, Some(ChannelsReply::default()));
+    };
+
+    let limits = &asker.server.hub.limits;
+    let query = StoredQuery {
+        pattern,
+        view: View::new(&asker.server.access, asker.caller.login.clone()),
+        default_retention: retention::show_default(limits),
+        max_bytes: limits.max_queue / 4,
+    };
+    let stored = Arc::new(query).run(store, asker.server.tenant_of(asker.caller).id);
+    let stored = rt::before(Instant::now() + STORE_TIMEOUT, stored);
+    later(asker, stored, |asker, stored| finish(asker, stored.and_then(Result::ok)))
+}
+
+/// A query for the channels that have stored messages, and that a caller may see.
+struct StoredQuery {
+    pattern: Option<Pattern>,
+    view: View,
+    default_retention: String,
+    /// The limit on the approximate size of all rows.
+    max_bytes: usize,
+}
+
+impl StoredQuery {
+    /// Reads pages until the list is full. Other tenants get their turn between them.
+    async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
+        let (mut list, mut bytes) = (ChannelsReply::default(), 0);
+        let mut next = Some(lists::list_start(self.prefix()).to_owned());
+        while let Some(after) = next {
+            let query = self.clone();
+            let page = store.query(tenant, move |sql| {
+                let page = channels::with_messages(sql, query.prefix(), &after)?;
+                let last = page.last().map(|channel| channel.name.clone());
+                Ok((page.into_iter().filter_map(|channel| query.row(channel)).collect::<Vec<_>>(), last))
+            });
+            let (rows, last) = page.await?;
+            for row in rows {
+                bytes += lists::channel_bytes(&row);
+                if bytes > self.max_bytes || list.channels.len() == MAX_LIST_ROWS {
+                    list.truncated = true;
+                    return Ok(list);
+                }
+                list.channels.push(row);
+            }
+            next = last;
+        }
+        Ok(list)
+    }
+
+    fn prefix(&self) -> &str {
+        self.pattern.as_ref().map_or("", lists::literal_prefix)
+    }
+
+    /// Returns the row of a channel, if the list includes it.
+    fn row(&self, channel: Summary) -> Option<ChannelInfo> {
+        let Summary { name, topic, retention, messages, created_ms } = channel;
+        let is_match = self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&name));
+        if !is_match || !self.view.shows(Kind::Channel, &name) {
+            return None;
+        }
+
+        let durable =
+            retention.map(|keep| Retention { seconds: keep.ms.map(|ms| ms / 1000), bytes: keep.bytes });
+        Some(ChannelInfo {
+            name,
+            topic,
+            subscribers: 0,
+            messages,
+            created_at: Stamp::of(created_ms).to_string(),
+            durable: durable.is_some(),
+            retention: durable.map_or_else(|| self.default_retention.clone(), retention::show),
+        })
+    }
+}
+
+/// Adds the stored channels to those of the servers. Each server counts only the messages that it has accepted, so their
+/// sum is raised to the number of stored messages.
+fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
+    if let Some(last) = list.channels.last().filter(|_| list.truncated) {
+        // The subscribers of later channels are unknown.
+        stored.channels.retain(|row| row.name <= last.name);
+    }
+    list.truncated |= stored.truncated;
+
+    let mut by_name: BTreeMap<_, _> = list.channels.drain(..).map(|row| (row.name.clone(), row)).collect();
+    for row in stored.channels {
+        if let Some(live) = by_name.get_mut(&row.name) {
+            live.messages = live.messages.max(row.messages);
+            if row.created_at < live.created_at {
+                live.created_at = row.created_at;
+            }
+        } else {
+            by_name.insert(row.name.clone(), row);
+        }
+    }
+    list.channels = by_name.into_values().collect();
+}
