@@ -3,6 +3,7 @@
 use crate::batch::Batch;
 use crate::format::Format;
 use crate::outbox::Outbox;
+use crate::pipe::Pipe;
 use crate::principal::Principal;
 use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
 use crate::stream::Stream;
@@ -52,6 +53,7 @@ pub struct Client {
     /// Set while it is anonymous and its address has too many connections. It may then only log in.
     pub is_over_quota: AtomicBool,
     stream: Option<Box<dyn Stream>>,
+    pipe: OnceLock<Arc<Pipe>>,
     /// The format until the client's protocol is known.
     first_format: &'static Format,
     format: OnceLock<&'static Format>,
@@ -266,6 +268,7 @@ impl Client {
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),
             stream,
+            pipe: OnceLock::new(),
             first_format,
             format: OnceLock::new(),
             stream_format: OnceLock::new(),
@@ -285,6 +288,26 @@ impl Client {
     /// The stream that carries its bytes.
     pub fn stream(&self) -> Option<&dyn Stream> {
         self.stream.as_deref()
+    }
+
+    /// Sends its output to a pipe instead of its stream, until the pipe is detached.
+    pub fn redirect(&self) -> Arc<Pipe> {
+        self.pipe.get_or_init(Arc::default).clone()
+    }
+
+    /// Returns where its outbox is written to.
+    pub fn output(&self) -> Option<&dyn Stream> {
+        match self.pipe.get() {
+            Some(pipe) if !pipe.is_detached() => Some(&**pipe),
+            _ => self.stream(),
+        }
+    }
+
+    /// Returns whether it is an HTTP connection between two requests.
+    pub fn is_idle_http(&self) -> bool {
+        self.pipe.get().is_some_and(|pipe| !pipe.is_detached())
+            && self.stream_format.get().is_none()
+            && !self.is_waiting()
     }
 
     /// The format in which it is written to.

@@ -24,6 +24,11 @@ pub trait Stream: Send + Sync {
         0
     }
 
+    /// Returns whether what is written counts as sent to the network. A pipe's reader counts what it forwards.
+    fn is_socket(&self) -> bool {
+        true
+    }
+
     /// Ready when there is something to read, or an error.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()>;
 

@@ -7,6 +7,7 @@ use super::writer::{Turn, Writer};
 use crate::logging::audit;
 use crate::rt;
 use crate::supervisor;
+use futures::future::BoxFuture;
 use hubbub_hub::buffers::{Received, MAX_PINNED};
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Batch, Client, Farewell, Hub, Now, Stream};
@@ -15,7 +16,6 @@ use std::cell::RefCell;
 use std::future::{poll_fn, Future};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ pub const LONG_UNIT: usize = (LARGE_READ + READ) / MAX_PINNED;
 /// How long a publisher waits before its next read if a subscriber's queue is more than half full. It slows down
 /// publishers that are faster than their subscribers, and costs little if a subscriber has stopped reading (64
 /// reads until its queue is full). NATS stalls its publishers for as long.
-const PUBLISHER_PAUSE: Duration = Duration::from_millis(10);
+pub const PUBLISHER_PAUSE: Duration = Duration::from_millis(10);
 /// How long a connection is still read after the hub closed it, so that a reset does not destroy the last message.
 /// A guess: some round trips on a bad line.
 const LINGER: Duration = Duration::from_secs(2);
@@ -49,7 +49,8 @@ const KEEPALIVE: Duration = Duration::from_secs(1);
 /// A client with more subscriptions takes some time to remove. A guess at 30 µs.
 const MANY: usize = 16;
 
-const CLOSED_BY_CLIENT: &str = "closed by client";
+/// The reason that is recorded when a client has ended its connection in good order.
+pub const CLOSED_BY_CLIENT: &str = "closed by client";
 
 /// The protocol of one client, without I/O: it gets bytes and the time, and leaves in the batch what must be
 /// written.
@@ -62,6 +63,15 @@ pub trait Protocol: Send + Sync {
 
     /// The protocol that follows, if the client has asked for another one.
     fn successor(&mut self) -> Option<Box<dyn Protocol>> {
+        None
+    }
+
+    /// Returns a future that does the connection's I/O by itself, starting with the bytes in `unread`.
+    fn take_over(
+        &mut self,
+        _writer: &Arc<Writer>,
+        _unread: &mut Vec<u8>,
+    ) -> Option<BoxFuture<'static, Served>> {
         None
     }
 
@@ -108,6 +118,14 @@ pub trait Protocol: Send + Sync {
 
     /// Sends something to a client that has closed its side, to find out whether it is still there.
     fn send_keepalive(&mut self, _batch: &mut Batch) {}
+}
+
+/// The result of [`Protocol::take_over`].
+pub enum Served {
+    /// The connection has ended for this reason.
+    Ended(&'static str),
+    /// The connection continues with this protocol, and these bytes that were read for it.
+    Switched(Box<dyn Protocol>, Vec<u8>),
 }
 
 /// The unread bytes of a connection.
@@ -245,7 +263,13 @@ impl Connection {
 
     /// Returns whether the client has closed its side, so that nothing more can come.
     async fn run(&mut self) -> bool {
-        while !self.protocol.is_finished() && self.client.outbox.is_open() {
+        loop {
+            if let Some(serving) = self.protocol.take_over(&self.writer, &mut self.unread) {
+                Box::pin(self.take_back(serving)).await;
+            }
+            if self.protocol.is_finished() || !self.client.outbox.is_open() {
+                break;
+            }
             let ready = if self.protocol.is_blocked() {
                 let protocol = &self.protocol;
                 Box::pin(answered(&self.client, || !protocol.is_blocked())).await;
@@ -280,6 +304,17 @@ impl Connection {
         // If the writer found the connection broken, the hub does not know yet.
         Box::pin(self.leave("connection reset")).await;
         false
+    }
+
+    /// Waits for a protocol that has taken the connection over.
+    async fn take_back(&mut self, serving: BoxFuture<'static, Served>) {
+        self.undetected = None;
+        match serving.await {
+            Served::Ended(reason) => self.leave(reason).await,
+            Served::Switched(protocol, unread) => {
+                (self.protocol, self.paused, self.unread) = (protocol, !unread.is_empty(), unread);
+            }
+        }
     }
 
     /// True when there is data, an error or work, or the hub has closed the connection; false at the protocol's deadline.
@@ -323,15 +358,8 @@ impl Connection {
         (progress, pressed, turn)
     }
 
-    /// Runs `work` and passes the batch to the writer, even if `work` panics: the outboxes that a lost batch lists
-    /// would never be flushed again.
-    fn with_batch(&mut self, mut batch: Batch, work: impl FnOnce(&mut Self, &mut Batch)) -> Turn {
-        let result = catch_unwind(AssertUnwindSafe(|| work(self, &mut batch)));
-        let turn = self.writer.hand_over(batch);
-        if let Err(panic) = result {
-            resume_unwind(panic);
-        }
-        turn
+    fn with_batch(&mut self, batch: Batch, work: impl FnOnce(&mut Self, &mut Batch)) -> Turn {
+        self.writer.clone().run(batch, |batch| work(self, batch)).1
     }
 
     /// Runs `work` in a new batch, and waits until its output is written.
@@ -371,7 +399,7 @@ impl Connection {
             let result = self.try_read(&mut buffer);
             let used = self.run_commands(batch, Input::Lent(&buffer), buffer.len() - had);
             let unread = buffer[used..].to_vec();
-            LENT.set(buffer);
+            return_buffer(buffer);
             (result, unread)
         } else {
             // A long unit is collected in place, so that it is not copied with each read.
@@ -397,16 +425,7 @@ impl Connection {
         *read_bytes = *result.as_ref().unwrap_or(&0);
         match result {
             Ok(0) => Progress::Ended(CLOSED_BY_CLIENT),
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Progress::Going,
-            Err(e) if e.kind() == ErrorKind::TimedOut => Progress::Ended("connection timed out"),
-            Err(e) if e.kind() == ErrorKind::InvalidData => Progress::Ended("TLS failed"),
-            Err(e) if e.kind() == ErrorKind::ConnectionRefused => {
-                let refusal = Refusal::new(Code::NotAllowed, "the client certificate is not valid");
-                audit::login_failed(&self.client, "certificate", None, &refusal);
-                Progress::Ended("TLS failed")
-            }
-            Err(e) if e.kind() == ErrorKind::PermissionDenied => Progress::Ended("not encrypted"),
-            Err(_) => Progress::Ended("connection reset"),
+            Err(error) => read_failure(&error, &self.client).map_or(Progress::Going, Progress::Ended),
             Ok(_) => Progress::Going,
         }
     }
@@ -498,13 +517,29 @@ impl Connection {
     }
 }
 
+/// Returns why a connection has ended, or `None` if the read can be retried. Audits a rejected client certificate.
+pub fn read_failure(error: &io::Error, client: &Arc<Client>) -> Option<&'static str> {
+    Some(match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::Interrupted => return None,
+        ErrorKind::TimedOut => "connection timed out",
+        ErrorKind::InvalidData => "TLS failed",
+        ErrorKind::ConnectionRefused => {
+            let refusal = Refusal::new(Code::NotAllowed, "the client certificate is not valid");
+            audit::login_failed(client, "certificate", None, &refusal);
+            "TLS failed"
+        }
+        ErrorKind::PermissionDenied => "not encrypted",
+        _ => "connection reset",
+    })
+}
+
 thread_local! {
     /// The buffer that the thread's connections share. Each uses it for one batch.
     static LENT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The thread's buffer, empty, with room for one read. The caller returns it to `LENT` after the batch.
-fn lent_buffer() -> Vec<u8> {
+/// The thread's buffer, empty, with room for one read. Pass it to [`return_buffer`] afterwards.
+pub fn lent_buffer() -> Vec<u8> {
     let mut buffer = LENT.take();
     buffer.clear();
     if buffer.capacity() == 0 {
@@ -513,8 +548,13 @@ fn lent_buffer() -> Vec<u8> {
     buffer
 }
 
+/// Returns the buffer of [`lent_buffer`].
+pub fn return_buffer(buffer: Vec<u8>) {
+    LENT.set(buffer);
+}
+
 /// Waits until the client has its replies, or the hub has closed the connection.
-async fn answered(client: &Client, is_there: impl Fn() -> bool) {
+pub async fn answered(client: &Client, is_there: impl Fn() -> bool) {
     poll_fn(|context| {
         client.task.register(context.waker());
         if is_there() || !client.outbox.is_open() {
@@ -533,7 +573,7 @@ async fn linger(client: &Client, deadline: Instant) {
     while rt::before(deadline, poll_fn(|context| stream.poll_readable(context))).await.is_some() {
         let mut buffer = lent_buffer();
         let read = stream.try_read(&mut buffer);
-        LENT.set(buffer);
+        return_buffer(buffer);
         match read {
             Ok(0) => return,
             Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return,
@@ -552,6 +592,6 @@ mod tests {
             size_of::<F>()
         }
         let (task, client) = (future_size(Connection::serve), size_of::<Client>());
-        assert!(task <= 240 && client <= 456, "the task has {task} bytes, the client {client}");
+        assert!(task <= 240 && client <= 472, "the task has {task} bytes, the client {client}");
     }
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::Shutdown;
+use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -147,7 +148,14 @@ impl Writer {
         Turn { at: Some((is_second, turn)), pressed }
     }
 
-    /// The same, and waits until the batch is written.
+    /// Runs `work`, and ends the batch even if that panics: the outboxes that a lost batch lists would never be flushed again.
+    pub fn run<T>(&self, mut batch: Batch, work: impl FnOnce(&mut Batch) -> T) -> (T, Turn) {
+        let result = catch_unwind(AssertUnwindSafe(|| work(&mut batch)));
+        let turn = self.hand_over(batch);
+        (result.unwrap_or_else(|panic| resume_unwind(panic)), turn)
+    }
+
+    /// Ends a batch, and waits until it is written.
     pub async fn finish(&self, batch: Batch) {
         self.hand_over(batch).written(self).await;
     }
@@ -278,7 +286,7 @@ impl Receiver for Arc<Client> {
     }
 
     fn stream(&self) -> Option<&dyn Stream> {
-        Client::stream(self)
+        self.output()
     }
 
     fn wake(&self) {
@@ -404,7 +412,9 @@ impl Writer {
                 Ok(0) => return Written::Broken,
                 Ok(n) => {
                     chunk.wrote(n);
-                    self.hub.counters.bytes_out.add(n as u64);
+                    if stream.is_socket() {
+                        self.hub.counters.bytes_out.add(n as u64);
+                    }
                     written += n;
                     // A short write means that the stream is full. What is more than a slice takes turns.
                     if n < offered || written >= SLICE_BYTES && chunk.left() > 0 {

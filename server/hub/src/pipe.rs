@@ -1,0 +1,192 @@
+//! A buffer between an outbox and a protocol library that owns the socket.
+
+use crate::memory;
+use crate::stream::Stream;
+use parking_lot::Mutex;
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::Shutdown;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
+
+/// The bytes that a bounded pipe holds: more than one read of a publisher usually causes.
+const CAPACITY: usize = 128 << 10;
+/// Its capacity while memory is short. Unlike an outbox, a pipe shares no bytes with others.
+const SMALL_CAPACITY: usize = 8 << 10;
+
+/// Receives a client's output in place of its socket. See [`Client::redirect`](crate::Client::redirect).
+///
+/// To the writer it is a [`Stream`], so ordering, backpressure and slow consumers work as on any connection.
+#[derive(Default)]
+pub struct Pipe {
+    state: Mutex<State>,
+    is_detached: AtomicBool,
+    forwarded: AtomicU64,
+}
+
+/// How much a [`Pipe`] accepts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Flow {
+    /// Everything, for a reply that is needed whole. The outbox has limited its size.
+    #[default]
+    Unbounded,
+    /// A little more than its reader has taken.
+    Bounded,
+    /// Nothing. The output stays in the outbox until [`Pipe::detach`].
+    Paused,
+}
+
+#[derive(Default)]
+struct State {
+    bytes: Vec<u8>,
+    flow: Flow,
+    /// [`Shutdown::Write`] after the last byte, and [`Shutdown::Both`] if bytes were lost.
+    end: Option<Shutdown>,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+impl State {
+    fn room(&self) -> usize {
+        let capacity = match self.flow {
+            Flow::Unbounded => usize::MAX,
+            Flow::Bounded if memory::is_short() => SMALL_CAPACITY,
+            Flow::Bounded => CAPACITY,
+            Flow::Paused => 0,
+        };
+        capacity.saturating_sub(self.bytes.len())
+    }
+}
+
+impl Pipe {
+    /// Sets how much it accepts from now on.
+    pub fn set_flow(&self, flow: Flow) {
+        let mut state = self.state.lock();
+        state.flow = flow;
+        wake(&mut state.writer);
+    }
+
+    /// Returns the client's output to its socket. Nothing may be in the pipe.
+    pub fn detach(&self) {
+        self.is_detached.store(true, Ordering::Release);
+        wake(&mut self.state.lock().writer);
+    }
+
+    pub(crate) fn is_detached(&self) -> bool {
+        self.is_detached.load(Ordering::Acquire)
+    }
+
+    /// Takes all buffered bytes. Returns `None` once the outbox is closed and everything was taken.
+    ///
+    /// # Errors
+    /// `BrokenPipe` if the connection was given up.
+    pub fn poll_take(&self, context: &Context<'_>) -> Poll<Option<io::Result<Vec<u8>>>> {
+        let mut state = self.state.lock();
+        match state.end {
+            Some(Shutdown::Both) => Poll::Ready(Some(Err(ErrorKind::BrokenPipe.into()))),
+            _ if !state.bytes.is_empty() => {
+                wake(&mut state.writer);
+                Poll::Ready(Some(Ok(std::mem::take(&mut state.bytes))))
+            }
+            Some(_) => Poll::Ready(None),
+            None => {
+                state.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Records that the reader has sent bytes to the socket. A client whose count grows has not stalled.
+    pub fn note_forwarded(&self, bytes: usize) {
+        self.forwarded.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+}
+
+fn wake(waker: &mut Option<Waker>) {
+    if let Some(waker) = waker.take() {
+        waker.wake();
+    }
+}
+
+impl Stream for Pipe {
+    fn try_read(&self, _: &mut Vec<u8>) -> io::Result<usize> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut state = self.state.lock();
+        if state.end.is_some() {
+            return Err(ErrorKind::BrokenPipe.into());
+        }
+        let accepted = state.room().min(slices.iter().map(|slice| slice.len()).sum());
+        if accepted == 0 {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+
+        state.bytes.reserve(accepted);
+        let mut left = accepted;
+        for slice in slices {
+            let part = &slice[..left.min(slice.len())];
+            state.bytes.extend_from_slice(part);
+            left -= part.len();
+        }
+        wake(&mut state.reader);
+        Ok(accepted)
+    }
+
+    fn sent(&self) -> u64 {
+        self.forwarded.load(Ordering::Relaxed)
+    }
+
+    fn is_socket(&self) -> bool {
+        false
+    }
+
+    fn poll_readable(&self, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+
+    fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if state.room() > 0 || state.end.is_some() || self.is_detached() {
+            return Poll::Ready(());
+        }
+        state.writer = Some(context.waker().clone());
+        Poll::Pending
+    }
+
+    fn shutdown(&self, how: Shutdown) {
+        let mut state = self.state.lock();
+        if state.end != Some(Shutdown::Both) {
+            state.end = Some(how);
+        }
+        wake(&mut state.reader);
+        wake(&mut state.writer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn take(pipe: &Pipe) -> Poll<Option<Result<usize, ErrorKind>>> {
+        let taken = pipe.poll_take(&Context::from_waker(Waker::noop()));
+        taken.map_ok(|bytes| bytes.len()).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn a_bounded_pipe_accepts_more_only_after_a_read() {
+        let (pipe, half) = (Pipe::default(), vec![b'x'; CAPACITY / 2 + 1]);
+        let write =
+            || pipe.try_write(&[IoSlice::new(&half), IoSlice::new(&half)]).map_err(|error| error.kind());
+        pipe.set_flow(Flow::Bounded);
+        assert_eq!([write(), write()], [Ok(CAPACITY), Err(ErrorKind::WouldBlock)]);
+        assert_eq!([take(&pipe), take(&pipe)], [Poll::Ready(Some(Ok(CAPACITY))), Poll::Pending]);
+
+        write().unwrap();
+        pipe.shutdown(Shutdown::Write);
+        assert_eq!([take(&pipe), take(&pipe)], [Poll::Ready(Some(Ok(CAPACITY))), Poll::Ready(None)]);
+        pipe.shutdown(Shutdown::Both);
+        assert_eq!(take(&pipe), Poll::Ready(Some(Err(ErrorKind::BrokenPipe))));
+    }
+}
