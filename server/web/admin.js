@@ -266,9 +266,7 @@ export class Admin {
       ? [list.slice(0, 3).join(", "), list.length > 3 && ["span", { class: "dim" }, ` and ${list.length - 3} more`]]
       : ["span", { class: "dim" }, "none"]);
     const isGuest = ({ name }) => /^anon-/.test(name);
-    const isIdle = ({ encoding, channels }) => encoding === "http" && !channels.length; // a browser keeps about six
-    const idle = clients.filter(isIdle).length;
-    const rows = clients.filter((one) => !isIdle(one) && fits(one)).sort((a, b) => isGuest(a) - isGuest(b)).map((one) => ({
+    return clients.filter(fits).sort((a, b) => isGuest(a) - isGuest(b)).map((one) => ({
       key: one.client_id,
       cells: [
         this.person(one), one.ip, one.client === "hubbub web" ? "browser" : SPOKEN[one.encoding] ?? one.encoding,
@@ -276,8 +274,6 @@ export class Admin {
       ],
       actions: this.may("Kick", `Kick ${one.name}?`, "kick", { name: servers.length > 1 ? `${one.name}@${one.server}` : one.name }),
     }));
-    if (idle && !typed) rows.push({ key: "idle", cells: [["span", { class: "dim" }, `${number(idle)} idle`], "", "HTTP", few([]), ""] });
-    return rows;
   }
 
   channels({ channels }) {

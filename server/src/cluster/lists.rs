@@ -118,8 +118,9 @@ pub fn clients(state: &str, matching: Option<String>, limit: usize, view: View) 
         let wanted = |name: &str| {
             matching.as_deref().is_none_or(|pattern| glob(pattern, name)) && view.shows(About::Person, name)
         };
-        let open_row =
-            |client: &Arc<Client>| wanted(client.name().as_str()).then(|| client.info(&hub.name, now));
+        let open_row = |client: &Arc<Client>| {
+            (!client.is_idle_http() && wanted(client.name().as_str())).then(|| client.info(&hub.name, now))
+        };
         let closed_row = |info: &Arc<ClientInfo>| wanted(&info.name).then(|| ClientInfo::clone(info));
         let is_done =
             rows.fill(open, open_row, &view, hub, batch) && rows.fill(closed, closed_row, &view, hub, batch);
