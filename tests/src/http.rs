@@ -68,10 +68,14 @@ fn status(head: &str) -> u32 {
     head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status")
 }
 
-/// Reads the head of a response.
+/// Reads the head of a response. If the body is chunked, the socket decodes it from here on.
 pub fn head(socket: &mut Socket) -> String {
     let lines = std::iter::from_fn(|| socket.line()).take_while(|line| !line.trim().is_empty());
-    lines.fold(String::new(), |head, line| head + line.trim_end() + "\n")
+    let head = lines.fold(String::new(), |head, line| head + line.trim_end() + "\n");
+    if head.contains("Transfer-Encoding: chunked") {
+        socket.decode_chunks();
+    }
+    head
 }
 
 impl Hub {

@@ -14,6 +14,8 @@ pub struct Socket {
     came: Vec<u8>,
     used: usize,
     ended: bool,
+    /// Incomplete chunks, after [`Socket::decode_chunks`].
+    chunks: Option<Vec<u8>>,
     /// How long a read may take before the test fails.
     pub patience: Duration,
 }
@@ -40,7 +42,7 @@ impl Socket {
     fn over(stream: TcpStream) -> std::io::Result<Socket> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(patience()))?;
-        Ok(Socket { stream, came: Vec::new(), used: 0, ended: false, patience: patience() })
+        Ok(Socket { stream, came: Vec::new(), used: 0, ended: false, chunks: None, patience: patience() })
     }
 
     /// The underlying stream, for tests that need special operations.
@@ -177,6 +179,29 @@ impl Socket {
             .expect("SO_RCVBUF can be set");
     }
 
+    /// Treats the rest as a chunked HTTP body. The last chunk is the end of the stream.
+    pub fn decode_chunks(&mut self) {
+        let encoded = self.take(self.unread().len());
+        self.chunks = Some(Vec::new());
+        self.receive(&encoded);
+    }
+
+    fn receive(&mut self, bytes: &[u8]) {
+        self.came.drain(..std::mem::take(&mut self.used));
+        let Some(encoded) = &mut self.chunks else { return self.came.extend_from_slice(bytes) };
+        encoded.extend_from_slice(bytes);
+        let mut rest = encoded.as_slice();
+        while let Some(start) = rest.iter().position(|byte| *byte == b'\n').map(|end| end + 1) {
+            let size =
+                usize::from_str_radix(text(rest[..start].to_vec()).trim(), 16).expect("the size of a chunk");
+            let Some(chunk) = rest.get(start..start + size + 2) else { break };
+            self.came.extend_from_slice(chunk.strip_suffix(b"\r\n").expect("the end of a chunk"));
+            self.ended |= size == 0;
+            rest = &rest[start + chunk.len()..];
+        }
+        encoded.drain(..encoded.len() - rest.len());
+    }
+
     fn unread(&self) -> &[u8] {
         &self.came[self.used..]
     }
@@ -202,10 +227,7 @@ impl Socket {
         let mut piece = [0; 64 << 10];
         match self.stream.read(&mut piece) {
             Ok(0) => self.ended = true,
-            Ok(n) => {
-                self.came.drain(..std::mem::take(&mut self.used));
-                self.came.extend_from_slice(&piece[..n]);
-            }
+            Ok(n) => self.receive(&piece[..n]),
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return false,
             Err(e) if e.kind() == ErrorKind::Interrupted => {}
             Err(_) => self.ended = true,

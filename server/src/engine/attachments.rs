@@ -12,6 +12,8 @@ use hubbub_store::{repository, Error, Sql};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use hubbub_store::repository::attachment::Stored;
+
 /// The maximum size of an attachment in bytes.
 pub const MAX_FILE: usize = 16 << 20;
 /// How long an attachment is stored unless it is evicted, in milliseconds.
@@ -32,25 +34,6 @@ pub struct Attachments {
     writing: futures::lock::Mutex<()>,
 }
 
-/// The position of a reader in an attachment.
-#[derive(Debug, Clone, Copy)]
-pub struct ReadCursor {
-    id: i64,
-    offset: usize,
-    /// The size of the attachment in bytes.
-    pub size: usize,
-}
-
-impl ReadCursor {
-    /// Returns whether the whole attachment was read.
-    pub fn is_at_end(self) -> bool {
-        self.offset >= self.size
-    }
-}
-
-/// A chunk and the position after it, or `None` if the attachment does not exist any more.
-pub type Chunk = Option<(Vec<u8>, ReadCursor)>;
-
 impl Attachments {
     /// Returns the attachments in an engine's database.
     pub fn new(engine: &Engine, budget: usize) -> Attachments {
@@ -66,6 +49,7 @@ impl Attachments {
     pub async fn put(
         &self,
         name: String,
+        filename: Option<String>,
         channel: Option<String>,
         content: Bytes,
         tenant: Tenant,
@@ -76,7 +60,15 @@ impl Attachments {
             let Some(victims) = victims(sql, tenant, charged, budget)? else { return Ok(None) };
             attachment::delete(sql, &victims)?;
             let (channel, created_ms) = (channel.as_deref(), repository::now_ms(sql)?);
-            let new = NewAttachment { name: &name, channel, owner: &owner, created_ms, size, charged };
+            let new = NewAttachment {
+                name: &name,
+                filename: filename.as_deref(),
+                channel,
+                owner: &owner,
+                created_ms,
+                size,
+                charged,
+            };
             Ok(Some((attachment::create(sql, new)?, created_ms, attachment::needs_purge(sql)?)))
         });
         let Some((id, created_ms, needs_purge)) = reserve.await? else {
@@ -100,18 +92,17 @@ impl Attachments {
         }
     }
 
-    /// Reads the first chunk of an attachment for the tenant with this id.
-    pub async fn open(&self, name: String, tenant: u64) -> Result<Chunk, Refusal> {
-        let read = self.store.query(tenant, move |sql| match attachment::find(sql, &name, RETENTION_MS)? {
-            Some((id, size)) => read_chunk(sql, ReadCursor { id, offset: 0, size }),
-            None => Ok(None),
-        });
-        read.await
+    /// Looks an attachment up for the tenant with this id.
+    pub async fn find(&self, name: String, tenant: u64) -> Result<Option<Stored>, Refusal> {
+        self.store.query(tenant, move |sql| attachment::find(sql, &name, RETENTION_MS)).await
     }
 
-    /// Reads the next chunk of an attachment for the tenant with this id.
-    pub async fn read(&self, cursor: ReadCursor, tenant: u64) -> Result<Chunk, Refusal> {
-        self.store.query(tenant, move |sql| read_chunk(sql, cursor)).await
+    /// Reads from `offset` to the end of its chunk for the tenant with this id. Returns `None` if there is no such byte.
+    pub async fn read(&self, id: i64, offset: usize, tenant: u64) -> Result<Option<Bytes>, Refusal> {
+        let skipped = offset % CHUNK;
+        let chunk =
+            self.store.query(tenant, move |sql| attachment::read_chunk(sql, id, offset - skipped)).await?;
+        Ok(chunk.filter(|chunk| skipped < chunk.len()).map(|chunk| Bytes::from(chunk).slice(skipped..)))
     }
 
     /// Removes expired, orphaned and deleted attachments for as long as the server runs. Writes only if there are any.
@@ -214,13 +205,4 @@ fn victims(
         }
     }
     Ok(fits(freed).then_some(victims))
-}
-
-fn read_chunk(sql: &mut dyn Sql, cursor: ReadCursor) -> Result<Chunk, Error> {
-    if cursor.is_at_end() {
-        return Ok(Some((Vec::new(), cursor)));
-    }
-    let Some(chunk) = attachment::read_chunk(sql, cursor.id, cursor.offset)? else { return Ok(None) };
-    let offset = cursor.offset + chunk.len();
-    Ok(Some((chunk, ReadCursor { offset, ..cursor })))
 }

@@ -8,7 +8,7 @@
 //! which are only approximately ordered across servers.
 
 use super::channels::subscribed;
-use super::context::{later, Asker, Outcome, Result};
+use super::context::{Asker, Caller, Outcome, Result};
 use super::durable::is_shared;
 use super::memory_pages::MemoryPages;
 use super::Server;
@@ -367,19 +367,13 @@ impl Replay {
     }
 }
 
-/// Calls `finish` after a trial read of the database, if there is one. Its argument is the error `storage` if that has failed.
+/// Makes a trial read of the database, if there is one. Fails with `storage` if that fails or takes too long.
 ///
 /// A replay continues without the database, so a protocol that can report errors only before the first message calls this first.
-pub fn check_database(
-    asker: Asker<'_>,
-    finish: impl FnOnce(Asker<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let Ok(engine) = asker.server.engine() else { return finish(asker, Ok(())) };
-    let read = engine
-        .store
-        .query(asker.server.tenant_of(asker.caller).id, |sql| history::last_position(sql).map(drop));
-    let read = rt::before(asker.batch.now.instant + DISK_DEADLINE, read);
-    later(asker, read, |asker, read| finish(asker, read.unwrap_or_else(|| Err(unreadable()))))
+pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
+    let Ok(engine) = server.engine() else { return Ok(()) };
+    let read = engine.store.query(server.tenant_of(caller).id, |sql| history::last_position(sql).map(drop));
+    rt::before(std::time::Instant::now() + DISK_DEADLINE, read).await.unwrap_or_else(|| Err(unreadable()))
 }
 
 /// Holds the live messages of a subscription until the older ones are sent.

@@ -104,7 +104,7 @@ impl Protocols {
     pub fn port(&self, name: &str) -> Option<Port> {
         let site = self.site.clone();
         let (format, start): (&'static Format, Start) = match name {
-            "http" => (&http::RESPONSES, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
+            "http" => (&http::UNDECIDED, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
             "mqtt" => (&mqtt::UNDECIDED, mqtt::start(&self.mqtt, false)),
             "nats" => (&nats::FORMAT, nats::start(&self.nats)),
             _ => return legacy_port(name, &self.server, &self.data_dir),

@@ -73,6 +73,7 @@ fn scan(directory: &Path) -> io::Result<Vec<File>> {
 fn import(database: &mut dyn Database, file: &File, content: &[u8]) -> anyhow::Result<()> {
     let new = NewAttachment {
         name: &file.name,
+        filename: None,
         channel: None,
         owner: &attachments::owner(file.owner),
         // Until it is complete, an older time would make it an orphan.

@@ -28,6 +28,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/019_session_overflow.sql"),
     include_str!("../migrations/020_eviction_watermark.sql"),
     include_str!("../migrations/021_channel_order.sql"),
+    include_str!("../migrations/022_attachment_filename.sql"),
     // Append here.
 ];
 

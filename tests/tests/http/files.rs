@@ -31,6 +31,40 @@ fn a_file_is_kept_and_sent_to_who_knows_its_address() {
 }
 
 #[test]
+fn a_download_has_its_name_and_can_be_resumed() {
+    let hub = Hub::start();
+    let content: String = (0..100_000).map(|n| format!("{n:07}")).collect();
+    let sent = hub.http("PUT /ops", &["Filename: Übersicht \"1\".csv"], &content).ok();
+    let url = sent["attachment"]["url"].as_str().unwrap();
+    let path = &url[url.find("/file/").unwrap()..];
+
+    let about = hub.http(&format!("HEAD {path}"), &[], "").head;
+    let name = r#"filename="_bersicht _1_.csv"; filename*=UTF-8''%C3%9Cbersicht%20%221%22%2Ecsv"#;
+    assert!(about.contains("Content-Length: 700000\n") && about.contains(name), "{about}");
+
+    let get = |range: &str| hub.http(&format!("GET {path}"), &[&format!("Range: bytes={range}")], "");
+    for (range, expected) in [
+        ("0-0", 0..1),
+        ("262143-524288", 262_143..524_289),
+        ("600000-", 600_000..700_000),
+        ("-10", 699_990..700_000),
+        ("699999-99999999999999999999999", 699_999..700_000),
+    ] {
+        let part = get(range);
+        let header = format!("Content-Range: bytes {}-{}/700000", expected.start, expected.end - 1);
+        assert!(part.status == 206 && part.head.contains(&header), "{range}: {}", part.head);
+        assert!(part.body == content[expected], "{range}");
+    }
+    for ignored in ["5-1", "0-1,5-6", "x"] {
+        assert!(get(ignored).body == content, "{ignored}");
+    }
+    for outside in ["700000-", "-0"] {
+        let refused = get(outside);
+        assert!(refused.code() == 41600 && refused.head.contains("bytes */700000"), "{refused:?}");
+    }
+}
+
+#[test]
 fn a_page_among_the_files_cannot_run() {
     let hub = Hub::start();
     let sent = hub.http("PUT /ops", &["Filename: a.html"], "<script>alert(1)</script>").ok();

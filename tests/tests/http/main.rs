@@ -2,6 +2,7 @@
 
 mod commands;
 mod files;
+mod framing;
 mod pages;
 mod publishing;
 mod streams;

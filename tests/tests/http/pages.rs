@@ -106,7 +106,7 @@ fn a_browser_gets_the_web_client_in_every_channel() {
     }
     let script = hub.http("GET /static/main.js", &[], "");
     assert!(script.head.contains("text/javascript"), "{script:?}");
-    let version = script.head.lines().find_map(|line| line.strip_prefix("ETag: ")).expect("a version");
+    let version = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("a version");
     assert_eq!(hub.http("GET /static/main.js", &[&format!("If-None-Match: {version}")], "").status, 304);
     assert_eq!(hub.http("GET /static/nothing.js", &[], "").code(), 40401);
     for path in ["/", "/ops"] {

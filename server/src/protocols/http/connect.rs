@@ -3,6 +3,7 @@
 
 use super::problem::Problem;
 use super::request::Request;
+use super::response::{self, Response, ResponseExt};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{accept_key, push_text, Decoder, Received};
 use crate::operations::{Caller, Server};
@@ -10,6 +11,7 @@ use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Batch, Client, Farewell, Format};
 use hubbub_shared::encoding::{Encoding, Out};
 use hubbub_shared::refusal::{Code, Refusal};
+use hyper::{header, StatusCode};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -44,15 +46,25 @@ fn in_one_line(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out.pop_if(|last| *last == b'\n');
 }
 
-/// The answer to the handshake of a WebSocket. It agrees to the first subprotocol that begins with the name.
-pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Vec<u8>, Problem> {
-    let key = request.header("sec-websocket-key").filter(|_| request.wants_websocket());
+/// Returns the response to the handshake of a WebSocket (RFC 6455, section 4.2). It selects the first subprotocol that starts
+/// with `protocol`.
+pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response, Problem> {
+    let is_handshake = request.wants_websocket() && !request.is_head && !request.is_http_10;
+    let key = request.header("sec-websocket-key").filter(|_| is_handshake);
     let key = key.ok_or_else(|| Problem::new(40016, "this address is for WebSockets"))?;
+    if request.header("sec-websocket-version").is_some_and(|version| version != "13") {
+        return Err(Problem::new(42600, "this server speaks version 13 of WebSocket"));
+    }
+
+    let response = response::empty(StatusCode::SWITCHING_PROTOCOLS)
+        .with(header::UPGRADE, "websocket")
+        .with(header::CONNECTION, "Upgrade")
+        .with_value(header::SEC_WEBSOCKET_ACCEPT, accept_key(key));
     let mut offered = request.header("sec-websocket-protocol").unwrap_or_default().split(',').map(str::trim);
-    let agreed = protocol.and_then(|name| offered.find(|offered| offered.starts_with(name)));
-    let agreed = agreed.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
-    let head = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: ";
-    Ok(format!("{head}{}\r\n{agreed}\r\n", accept_key(key)).into_bytes())
+    Ok(match protocol.and_then(|name| offered.find(|offered| offered.starts_with(name))) {
+        Some(selected) => response.with_value(header::SEC_WEBSOCKET_PROTOCOL, selected),
+        None => response,
+    })
 }
 
 /// One client.

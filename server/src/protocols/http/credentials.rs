@@ -43,7 +43,7 @@ mod tests {
 
     fn read(start: &str) -> Option<(Option<String>, String)> {
         let text = format!("GET {start}\r\n\r\n");
-        let request = Request::read(text.as_bytes()).expect("a request").expect("a whole one");
+        let request = Request::parse(&text);
         Credentials::of(&request).map(|Credentials { name, secret }| (name, secret))
     }
 

@@ -2,18 +2,25 @@
 //! [`crate::engine::attachments`] stores them.
 
 use super::problem::Problem;
-use super::response::push_head;
+use super::request::Request;
+use super::response::{self, Response, ResponseExt};
 use crate::access::unguessable;
-use crate::engine::attachments::{Attachments, Chunk};
-use crate::net::connection::{Input, Protocol};
-use crate::operations::{ClientTask, Server};
+use crate::engine::attachments::{Attachments, Stored};
 use crate::rt;
 use bytes::Bytes;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Batch, Client, Farewell};
+use hubbub_hub::Client;
 use hubbub_shared::notification::Attachment;
-use hubbub_shared::refusal::{Code, Refusal};
+use hubbub_shared::refusal::Code;
+use hyper::{header, StatusCode};
+use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::sync::Arc;
+
+/// The bytes of a file name that are stored for downloads: what file systems allow.
+const MAX_FILENAME: usize = 255;
+const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// A file that a client has sent.
 pub struct Upload {
@@ -38,7 +45,11 @@ impl Upload {
         let stored_name = format!("{}.{extension}", unguessable()?);
         let url = format!("{base_url}/file/{stored_name}");
 
-        let expires_ms = match attachments.put(stored_name, channel, content, tenant).await {
+        let filename = (!name.is_empty()).then(|| {
+            name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME))..]
+                .replace(char::is_control, "")
+        });
+        let expires_ms = match attachments.put(stored_name, filename, channel, content, tenant).await {
             Err(refusal) if refusal.code == Code::TooLarge => {
                 return Err(Problem::new(41301, refusal.message))
             }
@@ -59,67 +70,96 @@ fn sniff(content: &[u8]) -> (&'static str, &'static str) {
     match infer::get(content) {
         Some(kind) => (kind.mime_type(), kind.extension()),
         None if std::str::from_utf8(content).is_ok() => ("text/plain", "txt"),
-        None => ("application/octet-stream", "bin"),
+        None => (UNKNOWN_TYPE, "bin"),
     }
 }
 
-/// A connection that receives an attachment. Each chunk is a separate query, so a slow client holds no transaction open.
-pub struct Download {
-    server: Arc<Server>,
-    client: Arc<Client>,
+/// Returns an attachment, or the part of it that the header `Range` selects.
+///
+/// Each chunk is a separate query, so a slow client holds no transaction open.
+pub fn download(
     attachments: Arc<Attachments>,
-    media_type: &'static str,
-    /// The read of the next chunk. `None` once the response has ended.
-    next: Option<ClientTask<Result<Chunk, Refusal>>>,
-    sent_head: bool,
-}
-
-impl Download {
-    /// Starts to read the attachment with this name.
-    pub fn start(
-        server: &Arc<Server>,
-        client: &Arc<Client>,
-        attachments: Arc<Attachments>,
-        name: &str,
-    ) -> Download {
-        let (source, wanted, tenant) = (attachments.clone(), name.to_owned(), client.tenant().id);
-        Download {
-            server: server.clone(),
-            client: client.clone(),
-            attachments,
-            media_type: media_type(name),
-            next: Some(ClientTask::spawn(client, async move { source.open(wanted, tenant).await })),
-            sent_head: false,
-        }
+    name: &str,
+    file: Stored,
+    request: &Request<'_>,
+    client: Arc<Client>,
+) -> Response {
+    let Stored { id, size, filename } = file;
+    // The content of a URL never changes, so `If-Range` always holds.
+    let part = request.header("range").and_then(|range| byte_range(range, size));
+    if part.as_ref().is_some_and(Range::is_empty) {
+        let problem =
+            Problem::new(41600, format!("the range is outside of the file, which has {size} bytes"));
+        return response::problem(&problem).with_value(header::CONTENT_RANGE, format!("bytes */{size}"));
     }
 
-    /// Sends a chunk, and starts to read the next one.
-    fn send(&mut self, chunk: Result<Chunk, Refusal>, batch: &mut Batch) -> Result<(), Problem> {
-        let (bytes, cursor) = chunk?.ok_or_else(|| Problem::new(40401, "there is no such file"))?;
-        let sent_head = std::mem::replace(&mut self.sent_head, true);
-        batch.write(&self.client, 0, |out| {
-            if !sent_head {
-                push_head(200, self.media_type, HEADERS, cursor.size, out);
+    let Range { start, end } = part.clone().unwrap_or(0..size);
+    let chunks = futures::stream::try_unfold(start, move |offset| {
+        let (attachments, client) = (attachments.clone(), client.clone());
+        async move {
+            if offset == end {
+                return Ok(None);
             }
-            out.extend_from_slice(&bytes);
-        });
-
-        if !cursor.is_at_end() {
-            let (source, tenant) = (self.attachments.clone(), self.client.tenant().id);
-            self.next =
-                Some(ClientTask::spawn(&self.client, async move { source.read(cursor, tenant).await }));
+            // The client detects a failure by the missing bytes.
+            let chunk = attachments.read(id, offset, client.tenant().id).await.ok().flatten();
+            let mut chunk =
+                chunk.filter(|_| client.outbox.is_open()).ok_or(io::Error::from(ErrorKind::NotFound))?;
+            chunk.truncate(end - offset);
+            let next = offset + chunk.len();
+            Ok(Some((chunk, next)))
         }
-        Ok(())
+    });
+
+    let media_type = media_type(name);
+    let mut response = response::stream(media_type, chunks)
+        .with_value(header::CONTENT_LENGTH, end - start)
+        .with(header::ACCEPT_RANGES, "bytes")
+        .with_value(header::ETAG, format!("\"{name}\""))
+        .with(header::CACHE_CONTROL, "private, max-age=604800, immutable")
+        // An upload may be a page, which must not run as one of the hub's.
+        .with(header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox");
+    if let Some(filename) = filename {
+        response = response.with_value(header::CONTENT_DISPOSITION, disposition(&filename, media_type));
+    }
+    if part.is_some() {
+        let range = format!("bytes {start}-{}/{size}", end - 1);
+        response = response.with_status(StatusCode::PARTIAL_CONTENT).with_value(header::CONTENT_RANGE, range);
+    }
+    response
+}
+
+/// Parses a single range (RFC 9110, section 14.1.2). It is empty if it is unsatisfiable, and `None` if it is to be ignored.
+fn byte_range(header: &str, size: usize) -> Option<Range<usize>> {
+    let number = |digits: &str| {
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        is_number.then(|| digits.parse().unwrap_or(usize::MAX))
+    };
+    match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", length) => Some(size.saturating_sub(number(length)?)..size),
+        (first, "") => Some(number(first)?..size),
+        (first, last) => {
+            let (first, last) = (number(first)?, number(last)?);
+            (first <= last).then(|| first..size.min(last.saturating_add(1)))
+        }
     }
 }
 
-/// What others have sent may be a page. It must not run as one of the hub's.
-const HEADERS: &str = "Connection: close\r\nCache-Control: private, max-age=604800, immutable\r\n\
-    Content-Security-Policy: default-src 'none'; sandbox\r\n";
+/// Returns the header `Content-Disposition` (RFC 6266), with an ASCII name for clients that read no other.
+fn disposition(filename: &str, media_type: &str) -> String {
+    let kind = if media_type == UNKNOWN_TYPE { "attachment" } else { "inline" };
+    let ascii = filename.replace(|c: char| !c.is_ascii() || matches!(c, '"' | '\\' | '/' | '%'), "_");
+    if ascii == filename {
+        return format!("{kind}; filename=\"{ascii}\"");
+    }
+    format!(
+        "{kind}; filename=\"{ascii}\"; filename*=UTF-8''{}",
+        utf8_percent_encode(filename, NON_ALPHANUMERIC)
+    )
+}
 
 fn media_type(name: &str) -> &'static str {
     let extension = name.rsplit('.').next().unwrap_or_default();
-    KINDS.iter().find(|(known, _)| *known == extension).map_or("application/octet-stream", |(_, kind)| kind)
+    KINDS.iter().find(|(known, _)| *known == extension).map_or(UNKNOWN_TYPE, |(_, kind)| kind)
 }
 
 /// What browsers show. They offer to save everything else.
@@ -135,34 +175,3 @@ const KINDS: [(&str, &str); 10] = [
     ("mp3", "audio/mpeg"),
     ("pdf", "application/pdf"),
 ];
-
-impl Protocol for Download {
-    fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
-        if let Some(chunk) = self.next.as_ref().and_then(ClientTask::take) {
-            self.next = None;
-            // After the head, the client detects a failure by the missing bytes.
-            if let (Err(problem), false) = (self.send(chunk, batch), self.sent_head) {
-                batch.write(&self.client, 0, |out| super::response::push_last_problem(&problem, out));
-            }
-        }
-        input.unread().len()
-    }
-
-    /// A slow client gets all of it.
-    fn is_finished(&self) -> bool {
-        self.next.is_none() && self.client.has_read_all()
-    }
-
-    fn is_blocked(&self) -> bool {
-        self.client.is_waiting() || !self.client.has_read_all()
-    }
-
-    fn has_work(&self) -> bool {
-        self.next.is_some()
-    }
-
-    fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
-        let reason = if self.next.is_none() { "closed by client" } else { reason };
-        self.server.hub.close(&self.client, Farewell::Left(reason), batch);
-    }
-}

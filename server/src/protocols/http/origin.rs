@@ -73,7 +73,7 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
 
 /// Whether everybody may have this: it tells and changes nothing.
 pub fn is_public(request: &Request<'_>) -> bool {
-    let is_question = matches!(request.method, "GET" | "HEAD") && !request.wants_websocket();
+    let is_question = request.method == "GET" && !request.wants_websocket();
     request.method == "OPTIONS"
         || is_question
             && match &request.path[..] {
@@ -115,7 +115,7 @@ mod tests {
 
     fn judged(web: &Web, headers: &str) -> u32 {
         let text = format!("GET /ops/publish HTTP/1.1\r\n{headers}\r\n\r\n");
-        let request = Request::read(text.as_bytes()).expect("a request").expect("a whole one");
+        let request = Request::parse(&text);
         check(web, &request, true).map_or_else(|problem| problem.status(), |()| 200)
     }
 

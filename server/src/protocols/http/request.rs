@@ -1,15 +1,15 @@
-//! Reads HTTP/1.1 requests: where one ends, its path, and the parameters in its headers and its query. Pure.
+//! The head of a request: its path, and the parameters in its headers and its query. Pure.
 
 use super::problem::Problem;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_shared::encoding::json::Strings;
 use hubbub_shared::encoding::lossy;
-use smallvec::SmallVec;
+use hyper::http::request::Parts;
+use hyper::{Method, Version};
 use std::borrow::Cow;
 
 /// The longest head: the request line and the headers. Browsers and proxies send less than half of it.
 pub const MAX_HEAD: usize = 16 << 10;
-const MAX_HEADERS: usize = 64;
 /// Parameters of a query. Each lookup reads all of them.
 const MAX_PARAMETERS: usize = 64;
 /// Bytes of memory for the tree of a parsed JSON body: about 2,000 alerts of Alertmanager.
@@ -18,97 +18,61 @@ const MAX_JSON_TREE: usize = 8 << 20;
 /// A request whose head has arrived.
 #[derive(Debug)]
 pub struct Request<'a> {
-    /// The method, in upper case.
+    /// The method. `HEAD` is `GET` here.
     pub method: &'a str,
+    /// Whether only the head of the response is wanted. Such a request must have no effect.
+    pub is_head: bool,
+    /// Whether it is HTTP/1.0, which has no chunks and no upgrades.
+    pub is_http_10: bool,
     /// The decoded parts of the path between its slashes.
-    pub path: SmallVec<[Cow<'a, str>; 4]>,
+    pub path: Vec<Cow<'a, str>>,
     query: &'a str,
-    headers: SmallVec<[(&'a str, &'a [u8]); 16]>,
-    /// Whether the client keeps the connection for its next request.
-    pub keeps_alive: bool,
-    /// How many bytes the head has.
-    pub head: usize,
-    /// How its body ends.
-    pub length: Length,
-}
-
-/// How a body ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Length {
-    /// After so many bytes.
-    Known(usize),
-    /// With an empty chunk.
-    Chunked,
-}
-
-/// A body, and where it ends.
-type Body<'a> = (Cow<'a, [u8]>, usize);
-
-/// How far an incomplete chunked body has been validated, so that each read parses only the new chunks.
-#[derive(Debug, Default, Clone, Copy)]
-pub struct ChunkCursor {
-    /// The offset of the next chunk in the body.
-    at: usize,
-    /// Payload bytes before it.
-    length: usize,
+    headers: Vec<(&'a str, &'a [u8])>,
 }
 
 impl<'a> Request<'a> {
-    /// Reads the head of a request. `None` if it is not complete.
-    pub fn read(bytes: &'a [u8]) -> Result<Option<Request<'a>>, Problem> {
-        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-        let mut parsed = httparse::Request::new(&mut headers);
-        let head = match parsed.parse(bytes) {
-            Ok(httparse::Status::Complete(head)) if head <= MAX_HEAD => head,
-            Ok(httparse::Status::Partial) if bytes.len() <= MAX_HEAD => return Ok(None),
-            Ok(_) => return Err(Problem::new(43100, "the headers are too long")),
-            Err(httparse::Error::TooManyHeaders) => return Err(Problem::new(43100, "too many headers")),
-            Err(error) => return Err(Problem::new(40000, format!("this is not an HTTP request: {error}"))),
-        };
-        let (Some(method), Some(target)) = (parsed.method, parsed.path) else { return Ok(None) };
-        let headers: SmallVec<[_; 16]> = parsed.headers.iter().map(|h| (h.name, h.value)).collect();
-        // A proxy sends the whole address. Only the path counts.
-        let target = match target.split_once("://") {
-            Some((_, rest)) if !target.starts_with('/') => rest.find('/').map_or("/", |at| &rest[at..]),
-            _ => target,
-        };
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    /// Checks the head that hyper has parsed. Fails with 400 if it is ambiguous or has too many parameters.
+    pub fn new(parts: &'a Parts) -> Result<Request<'a>, Problem> {
+        let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
             return Err(Problem::new(40000, format!("a query may have at most {MAX_PARAMETERS} parameters")));
         }
+        let headers: Vec<_> =
+            parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
+        let all = |wanted| headers.iter().filter(move |(name, _)| *name == wanted).map(|(_, value)| *value);
+
+        // RFC 9112, section 3.2.
+        let (hosts, is_http_10) = (all("host").count(), parts.version == Version::HTTP_10);
+        if hosts > 1 || hosts == 0 && !is_http_10 {
+            return Err(Problem::new(40000, "send exactly one Host header"));
+        }
+        // hyper removes the chunks, and ignores any coding before them.
+        let mut codings = all("transfer-encoding");
+        if codings.next().is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
+            || codings.next().is_some()
+        {
+            return Err(Problem::new(40000, "send either Content-Length or Transfer-Encoding: chunked"));
+        }
+        drop(codings);
+
         let decode = |part: &'a str| percent_encoding::percent_decode_str(part).decode_utf8_lossy();
-        let path = path.split('/').filter(|part| !part.is_empty()).map(decode).collect();
-        let mut request =
-            Request { method, path, query, headers, keeps_alive: true, head, length: Length::Known(0) };
-        request.length = request.body_length()?;
-        let connection = request.header("connection").unwrap_or_default().to_ascii_lowercase();
-        request.keeps_alive = match parsed.version {
-            Some(1) => !connection.contains("close"),
-            _ => connection.contains("keep-alive"),
-        };
-        Ok(Some(request))
+        let path = parts.uri.path().split('/').filter(|part| !part.is_empty()).map(decode).collect();
+        let is_head = parts.method == Method::HEAD;
+        let method = if is_head { "GET" } else { parts.method.as_str() };
+        Ok(Request { method, is_head, is_http_10, path, query, headers })
     }
 
-    /// A request that a proxy could understand in another way is refused.
-    fn body_length(&self) -> Result<Length, Problem> {
-        let all = |name: &'static str| {
-            self.headers.iter().filter(move |(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, v)| *v)
-        };
-        let (mut lengths, mut codings) = (all("content-length"), all("transfer-encoding"));
-        match (lengths.next(), codings.next()) {
-            (None, None) => Ok(Length::Known(0)),
-            (None, Some(coding)) if coding.eq_ignore_ascii_case(b"chunked") && codings.next().is_none() => {
-                Ok(Length::Chunked)
-            }
-            (Some(length), None) if lengths.all(|other| other == length) => {
-                let digits = std::str::from_utf8(length).ok().filter(|text| !text.starts_with('+'));
-                let length = digits.and_then(|digits| digits.parse().ok());
-                length
-                    .map(Length::Known)
-                    .ok_or_else(|| Problem::new(40000, "Content-Length must be a number"))
-            }
-            _ => Err(Problem::new(40000, "send either Content-Length or Transfer-Encoding: chunked")),
+    /// Builds a request from `METHOD TARGET` and lines of headers.
+    #[cfg(test)]
+    pub fn parse(text: &str) -> Request<'static> {
+        let mut lines = text.lines().filter(|line| !line.is_empty());
+        let start: Vec<_> = lines.next().expect("a request line").split(' ').collect();
+        let mut builder = hyper::Request::builder().method(start[0]).uri(start[1]).version(Version::HTTP_10);
+        for (name, value) in lines.filter_map(|line| line.split_once(':')) {
+            builder = builder.header(name, value.trim());
         }
+        let (parts, ()) = builder.body(()).expect("a valid head").into_parts();
+        Request::new(Box::leak(Box::new(parts))).expect("an unambiguous head")
     }
 
     /// Whether it is the handshake of a WebSocket.
@@ -174,79 +138,6 @@ impl<'a> Request<'a> {
     /// A parameter that says yes or no.
     pub fn is_on(&self, names: &[&str]) -> bool {
         self.parameter(names).is_some_and(|text| is_yes(&text))
-    }
-
-    /// The body, and how many bytes of the request it ends after. `None` if it is not complete.
-    pub fn body<'b>(
-        &self,
-        bytes: &'b [u8],
-        max: usize,
-        cursor: &mut ChunkCursor,
-    ) -> Result<Option<Body<'b>>, Problem> {
-        let body = &bytes[self.head..];
-        let too_long = || Problem::new(41301, format!("a body may have at most {max} bytes"));
-        match self.length {
-            Length::Known(length) if length > max => Err(too_long()),
-            Length::Known(length) => {
-                Ok(body.get(..length).map(|body| (Cow::Borrowed(body), self.head + length)))
-            }
-            Length::Chunked => {
-                let problem = |why: Option<Problem>| why.unwrap_or_else(too_long);
-                let Some(end) = chunks(body, max, cursor, |_| {}).map_err(problem)? else { return Ok(None) };
-                let mut whole = Vec::with_capacity(std::mem::take(cursor).length);
-                chunks(body, max, &mut ChunkCursor::default(), |chunk| whole.extend_from_slice(chunk))
-                    .map_err(problem)?;
-                Ok(Some((Cow::Owned(whole), self.head + end)))
-            }
-        }
-    }
-}
-
-/// Visits the chunks after `cursor`, and returns the end of the body if it is complete. The error is `None` if the
-/// chunks are too long.
-fn chunks(
-    body: &[u8],
-    max: usize,
-    cursor: &mut ChunkCursor,
-    mut visit: impl FnMut(&[u8]),
-) -> Result<Option<usize>, Option<Problem>> {
-    let wrong = || Some(Problem::new(40000, "the chunks of the body are malformed"));
-    loop {
-        let ChunkCursor { at, mut length } = *cursor;
-        // Nobody sends extensions, and proxies read them in different ways.
-        let line = body[at..].split(|byte| *byte == b'\r').next().unwrap_or_default();
-        if !line.iter().all(u8::is_ascii_hexdigit) || line.is_empty() && body.len() > at {
-            return Err(wrong());
-        }
-        // What surrounds the chunks is small, or somebody wants to keep the server busy.
-        if at > length + length / 8 + MAX_HEAD {
-            return Err(Some(Problem::new(40000, "the chunks of the body are too small")));
-        }
-        let (start, size) = match httparse::parse_chunk_size(&body[at..]) {
-            Ok(httparse::Status::Complete((start, size))) => (at + start, size),
-            Ok(httparse::Status::Partial) if body.len() - at <= MAX_HEAD => return Ok(None),
-            _ => return Err(wrong()),
-        };
-        if size == 0 {
-            // Headers may follow. Nobody needs them.
-            let mut trailers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-            return match httparse::parse_headers(&body[start..], &mut trailers) {
-                Ok(httparse::Status::Complete((end, _))) => Ok(Some(start + end)),
-                Ok(httparse::Status::Partial) if body.len() - start <= MAX_HEAD => Ok(None),
-                _ => Err(wrong()),
-            };
-        }
-        length = usize::try_from(size).ok().and_then(|size| size.checked_add(length)).ok_or(None)?;
-        if length > max {
-            return Err(None);
-        }
-        let end = start + size as usize;
-        match body.get(end..end + 2) {
-            Some(b"\r\n") => visit(&body[start..end]),
-            Some(_) => return Err(wrong()),
-            None => return Ok(None),
-        }
-        *cursor = ChunkCursor { at: end + 2, length };
     }
 }
 
@@ -323,13 +214,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn read(text: &str) -> Request<'_> {
-        Request::read(text.as_bytes()).expect("a request").expect("a whole one")
-    }
-
     #[test]
     fn parameters_are_headers_or_in_the_query() {
-        let request = read("PUT /ops/a%2Fb?title=disk+full&p= HTTP/1.1\r\nTags:\r\nX-Priority: high\r\n\r\n");
+        let request =
+            Request::parse("PUT /ops/a%2Fb?title=disk+full&p= HTTP/1.1\r\nTags:\r\nX-Priority: high\r\n\r\n");
         assert_eq!((request.method, &request.path[..]), ("PUT", &["ops".into(), "a/b".into()][..]));
         assert_eq!(request.parameter(&["x-title", "title"]).as_deref(), Some("disk full"));
         assert_eq!(request.parameter(&["x-priority", "p"]).as_deref(), Some("high"));
@@ -344,40 +232,9 @@ mod tests {
         assert_eq!(header_text(b"a =?iso-8859-1?q?=FC?= b"), "a ü b");
     }
 
-    #[test]
-    fn a_request_that_could_be_read_in_two_ways_is_refused() {
-        for headers in [
-            "Content-Length: 3\r\nTransfer-Encoding: chunked",
-            "Content-Length: 3\r\nContent-Length: 4",
-            "Content-Length: +3",
-            "Transfer-Encoding: gzip, chunked",
-            "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked",
-        ] {
-            let text = format!("POST /ops HTTP/1.1\r\n{headers}\r\n\r\n");
-            assert_eq!(Request::read(text.as_bytes()).expect_err(headers).code, 40000);
-        }
-    }
-
     proptest! {
-        /// A body is found wherever it was cut into chunks, and not before it is complete.
         #[test]
-        fn chunks_are_put_together(parts in prop::collection::vec("[a-z\r\n]{1,20}", 0..5), cut in any::<prop::sample::Index>()) {
-            let head = "POST /ops HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
-            let chunks: String = parts.iter().map(|part| format!("{:x}\r\n{part}\r\n", part.len())).collect();
-            let text = format!("{head}{chunks}0\r\n\r\n");
-            let request = read(&text);
-            let whole = format!("{text}GET");
-            let (body, end) = request.body(whole.as_bytes(), 1000, &mut ChunkCursor::default()).expect("well-formed").expect("complete");
-            prop_assert_eq!((String::from_utf8_lossy(&body), end), (parts.concat().into(), text.len()));
-            let cut = head.len() + cut.index(text.len() - head.len());
-            prop_assert!(request.body(&text.as_bytes()[..cut], 1000, &mut ChunkCursor::default()).expect("well-formed so far").is_none());
-        }
-
-        #[test]
-        fn no_bytes_confuse_the_reader(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            if let Ok(Some(request)) = Request::read(&bytes) {
-                let _ = request.body(&bytes, 100, &mut ChunkCursor::default());
-            }
+        fn any_bytes_are_the_text_of_a_header(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = header_text(&bytes);
         }
     }

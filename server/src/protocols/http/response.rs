@@ -1,120 +1,127 @@
-//! Writes HTTP responses, and the replies of the hub as such: each request gets exactly one. Pure.
+//! Builds responses, and turns the hub's replies to commands into them. Pure.
 
 use super::ntfy::message;
 use super::problem::Problem;
+use bytes::{Buf, BufMut, Bytes};
+use futures::{Stream, TryStreamExt};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
 use hubbub_hub::{Format, Now};
 use hubbub_shared::encoding::{json, Out};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::reply::{PublishedReply, Reply};
+use hyper::body::Frame;
+use hyper::header::{self, HeaderValue, IntoHeaderName};
+use hyper::StatusCode;
 use serde::Serialize;
+use std::io;
 
-/// JSON.
+/// The media type of JSON.
 pub const JSON: &str = "application/json";
-/// Text.
+/// The media type of text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// How a client is written to that sends requests. The id of a command is what follows the time in a reply to ntfy's
-/// clients, or nothing for all others.
-pub static RESPONSES: Format = Format::replies_only("http", push_reply);
+/// Encodes the reply to a command for [`decode_reply`].
+///
+/// A command with an id gets ntfy's reply, and the id is the part of that which follows the time.
+pub static REPLIES: Format = Format::replies_only("http", encode_reply);
 
-/// Any page may read what it was allowed to ask for: [`super::origin`] refuses the rest. Bodies contain untrusted
-/// text, which a browser must not interpret as a script or a page.
-const FOR_ALL: &str = "Access-Control-Allow-Origin: *\r\nX-Content-Type-Options: nosniff\r\n";
+/// The bytes before the body of an encoded reply: status, `Retry-After` or [`NO_RETRY`], and length.
+const REPLY_HEAD: usize = 2 + 8 + 8;
+const NO_RETRY: u64 = u64::MAX;
 
-/// A response.
-#[derive(Debug, Clone, Copy)]
-pub struct Response<'a> {
-    /// The status.
-    pub status: u32,
-    /// The media type of the body.
-    pub kind: &'a str,
-    /// Further headers, each with its line end.
-    pub headers: &'a str,
-    /// The body.
-    pub body: &'a [u8],
+/// A response with a body of any kind.
+pub type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
+
+/// Modifies a [`Response`] in a chain of calls.
+pub trait ResponseExt: Sized {
+    /// Sets the status.
+    fn with_status(self, status: StatusCode) -> Self;
+    /// Sets a header to a constant.
+    fn with(self, name: impl IntoHeaderName, value: &'static str) -> Self;
+    /// Sets a header, unless the value has control characters.
+    fn with_value(self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Self;
 }
 
-impl<'a> Response<'a> {
-    /// Everything went well.
-    pub fn ok(kind: &'a str, body: &'a [u8]) -> Response<'a> {
-        Response { status: 200, kind, headers: "", body }
+impl ResponseExt for Response {
+    fn with_status(mut self, status: StatusCode) -> Response {
+        *self.status_mut() = status;
+        self
     }
 
-    /// Appends it. `is_head` leaves out the body: only its length was asked for.
-    pub fn push(&self, is_head: bool, out: &mut Vec<u8>) {
-        push_head(self.status, self.kind, self.headers, self.body.len(), out);
-        if !is_head {
-            out.extend_from_slice(self.body);
+    fn with(self, name: impl IntoHeaderName, value: &'static str) -> Response {
+        self.with_value(name, HeaderValue::from_static(value))
+    }
+
+    fn with_value(mut self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Response {
+        if let Ok(value) = value.try_into() {
+            self.headers_mut().insert(name, value);
         }
+        self
     }
 }
 
-/// Appends the head of a response whose body has so many bytes.
-pub fn push_head(status: u32, kind: &str, headers: &str, length: usize, out: &mut Vec<u8>) {
-    push_status(status, out);
-    let mut header = |name: &str, value: &str| {
-        out.extend_from_slice(name.as_bytes());
-        out.extend_from_slice(value.as_bytes());
-        out.extend_from_slice(b"\r\n");
-    };
-    header("Content-Type: ", kind);
-    header("Content-Length: ", itoa::Buffer::new().format(length));
-    out.extend_from_slice(FOR_ALL.as_bytes());
-    out.extend_from_slice(headers.as_bytes());
-    out.extend_from_slice(b"\r\n");
+/// Returns a response without a body.
+pub fn empty(status: StatusCode) -> Response {
+    Response::default().with_status(status)
 }
 
-/// Appends the head of a response whose body ends with the connection.
-pub fn push_stream_head(kind: &str, out: &mut Vec<u8>) {
-    push_status(200, out);
-    // nginx would keep messages back without the last one.
-    let head = "Cache-Control: no-cache\r\nConnection: close\r\nX-Accel-Buffering: no\r\n";
-    out.extend_from_slice(format!("Content-Type: {kind}\r\n{FOR_ALL}{head}\r\n").as_bytes());
+/// Returns a 200 response.
+pub fn ok(media_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let body = Full::new(body.into()).map_err(|never| match never {});
+    Response::new(body.boxed_unsync()).with(header::CONTENT_TYPE, media_type)
 }
 
-/// Appends what is answered to a request that failed.
-pub fn push_problem(problem: &Problem, is_head: bool, out: &mut Vec<u8>) {
-    let retry = problem.retry_s.map(|seconds| format!("Retry-After: {seconds}\r\n")).unwrap_or_default();
-    let body = problem.to_json();
-    Response { status: problem.status(), kind: JSON, headers: &retry, body: &body }.push(is_head, out);
+/// Returns a 200 response with one line of JSON.
+pub fn json(value: &impl Serialize) -> Response {
+    let mut body = Vec::new();
+    push_json(value, &mut body);
+    ok(JSON, body)
 }
 
-/// The same as the last response of a connection.
-pub fn push_last_problem(problem: &Problem, out: &mut Vec<u8>) {
-    let body = problem.to_json();
-    let retry = problem.retry_s.map(|seconds| format!("Retry-After: {seconds}\r\n")).unwrap_or_default();
-    let headers = format!("Connection: close\r\n{retry}");
-    Response { status: problem.status(), kind: JSON, headers: &headers, body: &body }.push(false, out);
+/// Returns a 200 response that is chunked, unless `Content-Length` is set. An error in `body` aborts the connection.
+pub fn stream(
+    media_type: &'static str,
+    body: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+) -> Response {
+    Response::new(StreamBody::new(body.map_ok(Frame::data)).boxed_unsync())
+        .with(header::CONTENT_TYPE, media_type)
 }
 
-fn push_status(status: u32, out: &mut Vec<u8>) {
-    let reason = match status {
-        101 => "Switching Protocols",
-        200 => "OK",
-        304 => "Not Modified",
-        400 => "Bad Request",
-        401 => "Unauthorized",
-        403 => "Forbidden",
-        404 => "Not Found",
-        405 => "Method Not Allowed",
-        409 => "Conflict",
-        413 => "Content Too Large",
-        421 => "Misdirected Request",
-        429 => "Too Many Requests",
-        431 => "Request Header Fields Too Large",
-        500 => "Internal Server Error",
-        503 => "Service Unavailable",
-        504 => "Gateway Timeout",
-        507 => "Insufficient Storage",
-        _ => "",
-    };
-    let mut digits = itoa::Buffer::new();
-    for part in ["HTTP/1.1 ", digits.format(status), " ", reason, "\r\n"] {
-        out.extend_from_slice(part.as_bytes());
+/// Returns the response to a request that has failed.
+pub fn problem(problem: &Problem) -> Response {
+    with_outcome(ok(JSON, problem.to_json()), problem.status() as u16, problem.retry_s)
+}
+
+fn with_outcome(response: Response, status: u16, retry_s: Option<u64>) -> Response {
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let response = response.with_status(status);
+    match (status, retry_s) {
+        (StatusCode::METHOD_NOT_ALLOWED, _) => response.with(header::ALLOW, "POST, PUT"),
+        (StatusCode::UPGRADE_REQUIRED, _) => {
+            response.with(header::UPGRADE, "websocket").with(header::SEC_WEBSOCKET_VERSION, "13")
+        }
+        (_, Some(seconds)) => response.with_value(header::RETRY_AFTER, seconds),
+        _ => response,
     }
 }
 
-fn push_reply(what: &Out<'_>, out: &mut Vec<u8>) {
+/// Returns the first reply that [`REPLIES`] has written to `bytes`, or `None` if it is incomplete.
+pub fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
+    let mut head = bytes.get(..REPLY_HEAD)?;
+    let (status, retry_s, length) = (head.get_u16(), head.get_u64(), head.get_u64() as usize);
+    let body = REPLY_HEAD..REPLY_HEAD + length;
+    if bytes.len() < body.end {
+        return None;
+    }
+    let response = ok(JSON, Bytes::from(std::mem::take(bytes)).slice(body));
+    Some(with_outcome(response, status, (retry_s != NO_RETRY).then_some(retry_s)))
+}
+
+fn encode_reply(what: &Out<'_>, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.put_bytes(0, REPLY_HEAD);
+    let (mut status, mut retry_s) = (200, None);
     match what {
         Out::Ok(Some(about), Reply::Schedule(reply)) => {
             let at = chrono::DateTime::parse_from_rfc3339(&reply.at).unwrap_or_default();
@@ -137,28 +144,32 @@ fn push_reply(what: &Out<'_>, out: &mut Vec<u8>) {
             push_json(&PublishedReply { origin, seq, id, subscribers: published.subscribers }, out);
         }
         Out::Answered(_, _, answer) => {
-            let mut body = br#"{"data":"#.to_vec();
-            json::push_payload(*answer, &mut body);
-            body.extend_from_slice(b"}\n");
-            Response::ok(JSON, &body).push(false, out);
+            out.extend_from_slice(br#"{"data":"#);
+            json::push_payload(*answer, out);
+            out.extend_from_slice(b"}\n");
         }
-        Out::Error(_, refusal) => push_problem(&Problem::from(*refusal), false, out),
-        // Only connections that stay are told of anything that they have not asked for.
-        _ => {}
+        Out::Error(_, refusal) | Out::Closing(refusal, ..) => {
+            let problem = Problem::from(*refusal);
+            (status, retry_s) = (problem.status() as u16, problem.retry_s);
+            out.extend_from_slice(&problem.to_json());
+        }
+        // Notices and other events have no request to answer.
+        _ => return out.truncate(start),
     }
+
+    let (mut head, body) = out[start..].split_at_mut(REPLY_HEAD);
+    head.put_u16(status);
+    head.put_u64(retry_s.unwrap_or(NO_RETRY));
+    head.put_u64(body.len() as u64);
 }
 
 fn push_published(id: MessageId, at_ms: i64, about: &str, out: &mut Vec<u8>) {
-    let mut body = Vec::with_capacity(64 + about.len());
-    message::push_id(id, at_ms, &mut body);
-    body.extend_from_slice(about.as_bytes());
-    body.push(b'\n');
-    Response::ok(JSON, &body).push(false, out);
+    message::push_id(id, at_ms, out);
+    out.extend_from_slice(about.as_bytes());
+    out.push(b'\n');
 }
 
-/// Appends a response with a value as JSON.
-pub fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {
-    let mut body = serde_json::to_vec(value).expect("replies hold no maps with odd keys");
-    body.push(b'\n');
-    Response::ok(JSON, &body).push(false, out);
+fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(&mut *out, value).expect("the keys of all maps in replies are strings");
+    out.push(b'\n');
 }

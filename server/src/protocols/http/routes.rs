@@ -1,20 +1,22 @@
-//! What is at which address: answers one request, or begins the stream that it asks for. Called by the connection for each
-//! request, when it is known who sends it.
+//! The handlers of all addresses.
 
 use super::commands::{self, Arguments};
 use super::connect::{upgrade, Connect};
-use super::files::{Download, Upload};
-use super::ntfy::account;
-use super::ntfy::message;
+use super::files::{self, Upload};
 use super::ntfy::publication::{self, Publication};
-use super::ntfy::stream::{self, Stream};
+use super::ntfy::stream::{self, Subscribe};
+use super::ntfy::{account, message};
 use super::problem::Problem;
-use super::request::Request;
-use super::response::{self, push_json, Response, TEXT};
-use super::{metrics, openapi, web, Answered, Http, Site};
-use crate::operations::{self, Asker, Call, ClientTask, Outcome};
+use super::request::{Request, MAX_HEAD};
+use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
+use super::session::{Session, Site};
+use super::{body, metrics, openapi, web};
+use crate::engine::attachments::MAX_FILE;
+use crate::operations::{self, Asker, Call, Outcome};
+use crate::rt;
 use bytes::Bytes;
-use hubbub_hub::Batch;
+use futures::TryStreamExt;
+use hubbub_hub::Now;
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
@@ -22,15 +24,82 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::names::{channel_str, is_hubs_own};
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::refusal::Refusal;
-use hubbub_shared::reply::Reply;
+use hubbub_shared::reply::{Reply, StatsReply};
 use hubbub_shared::Op;
+use hyper::body::Incoming;
+use hyper::{header, StatusCode};
 use serde_json::json;
 use std::borrow::Cow;
-use std::sync::Arc;
 
-impl Http {
+/// From this many bytes on, parsing a body is long work. A guess at a tenth of a millisecond.
+const BULKY: usize = 32 << 10;
+
+impl Session {
+    /// Answers one request.
+    pub(super) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
+        let (parts, incoming) = request.into_parts();
+        self.is_bulky = false;
+        let mut is_last = true;
+        let result = match Request::new(&parts) {
+            Ok(request) => self.serve(&request, incoming, &mut is_last).await,
+            Err(problem) => Err(problem),
+        };
+        self.activity.lock().awaits_head = true;
+
+        let mut response = result.unwrap_or_else(|problem| {
+            self.site.server.hub.counters.refusals.add(1);
+            response::problem(&problem)
+        });
+        is_last |= *self.client.format() != REPLIES || self.client.admission.lock().is_public;
+        if !is_last {
+            self.release();
+        } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response = response.with(header::CONNECTION, "close");
+        }
+        // Any page may read what `origin` has let it ask for. No browser may take the untrusted text for a script or a page.
+        response
+            .with(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
+            .with(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+    }
+
+    /// Authorizes a request, reads its body, and runs its handler. Clears `is_last` once the body is consumed.
+    async fn serve(
+        &mut self,
+        request: &Request<'_>,
+        incoming: Incoming,
+        is_last: &mut bool,
+    ) -> Result<Response, Problem> {
+        self.admit(request).await?;
+        let max = self.max_body(request);
+        if let Err(problem) = self.authorize_head(request) {
+            // A short body is skipped, so that the connection stays usable.
+            *is_last = request.header("expect").is_some()
+                || body::read(incoming, max.min(MAX_HEAD), &self.client, &self.activity).await.is_err();
+            return Err(problem);
+        }
+
+        let body = body::read(incoming, max, &self.client, &self.activity).await?;
+        (*is_last, self.is_bulky) = (false, body.bytes.len() >= BULKY);
+        if self.is_bulky {
+            rt::turn_of_long_work().await;
+        }
+        self.caller.refresh();
+        self.route(request, &body.bytes).await
+    }
+
+    fn max_body(&self, request: &Request<'_>) -> usize {
+        let Site { server, files, .. } = &*self.site;
+        let limits = server.limits_of(&self.caller);
+        // Clients that may only log in have other limits.
+        let is_trusted = std::ptr::eq(limits, &server.hub.limits);
+        if is_trusted && files.is_some() && (request.is_upload() || publication::may_be_file(request)) {
+            return limits.max_frame.max(MAX_FILE);
+        }
+        limits.max_frame
+    }
+
     /// Checks the channels in a request's path, before its body is buffered or parsed.
-    pub(super) fn authorize_head(&self, request: &Request<'_>) -> Answered {
+    fn authorize_head(&self, request: &Request<'_>) -> Result<(), Problem> {
         let server = &self.site.server;
         let part = |at: usize| request.path.get(at).map(|part| &**part);
         match (request.method, part(0), part(1)) {
@@ -65,7 +134,7 @@ impl Http {
     }
 
     /// Checks that the caller may store a file for a channel or a person.
-    fn authorize_file(&self, kind: Kind, name: &str) -> Answered {
+    fn authorize_file(&self, kind: Kind, name: &str) -> Result<(), Problem> {
         self.caller.may(Right::Write, kind, name, &self.site.server.access)?;
         // Replying to an inbox needs no write permission, so it must not store anything.
         if is_hubs_own(name) {
@@ -74,226 +143,259 @@ impl Http {
         Ok(())
     }
 
-    /// Answers a request.
-    pub(super) fn answer<'a>(
-        &mut self,
-        request: &Request<'a>,
-        body: Cow<'a, [u8]>,
-        site: &Arc<Site>,
-        batch: &mut Batch,
-    ) -> Answered {
+    async fn route(&mut self, request: &Request<'_>, body: &Bytes) -> Result<Response, Problem> {
+        let site = self.site.clone();
         let path: Vec<&str> = request.path.iter().map(|part| &**part).collect();
-        let kind = |name: &str| stream::KINDS.iter().find(|kind| kind.name == name);
-        match (request.method, &path[..]) {
-            ("OPTIONS", _) => {
-                let headers = "Access-Control-Allow-Methods: GET, PUT, POST, PATCH, DELETE\r\n\
-                               Access-Control-Allow-Headers: *, Authorization\r\nAccess-Control-Max-Age: 86400\r\n";
-                self.respond(Response { headers, ..Response::ok(TEXT, b"") }, batch);
-                Ok(())
+        let not_found = || Problem::new(40401, "there is no such page");
+        let read = |topic| publication::read(Cow::Borrowed(topic), request, Cow::Borrowed(body));
+        let publication = match (request.method, &path[..]) {
+            ("PUT" | "POST", []) => publication::read_json(request, body)?,
+            ("POST", ["_matrix", "push", "v1", "notify"]) => {
+                match publication::from_matrix(body, &self.url(request))? {
+                    Ok(publication) => publication,
+                    Err(key) => return Ok(response::json(&json!({"rejected": [key]}))),
+                }
             }
-            ("PUT" | "POST", []) => self.publish(publication::read_json(request, &body)?, request, batch),
-            ("GET", [] | [_]) if request.wants_websocket() => {
+            ("OPTIONS", _) => {
+                return Ok(response::empty(StatusCode::OK)
+                    .with(header::ACCESS_CONTROL_ALLOW_METHODS, "GET, PUT, POST, PATCH, DELETE")
+                    .with(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
+                    .with(header::ACCESS_CONTROL_MAX_AGE, "86400"))
+            }
+            (_, ["v1", rest @ ..]) if !rest.is_empty() => {
+                return Box::pin(self.route_api(rest, request, body)).await
+            }
+            ("GET", [topic, "publish" | "send" | "trigger"]) if !["static", "file"].contains(topic) => {
+                if request.is_head {
+                    return Err(Problem::new(40500, "a HEAD request cannot publish"));
+                }
+                read(topic)?
+            }
+            ("GET", _) => {
+                return Box::pin(self.route_get(&site, &path, request)).await?.ok_or_else(not_found)
+            }
+            ("PUT" | "POST", [topic]) => read(topic)?,
+            ("PUT" | "POST", [topic, sequence]) => {
+                let mut publication = read(topic)?;
+                publication.headers.set("sequence", publication::check_sequence(sequence)?);
+                publication
+            }
+            ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
+                publication::about(topic, "message_clear", sequence)?
+            }
+            ("DELETE", [topic, sequence]) => return Box::pin(self.delete(topic, sequence)).await,
+            _ => return Err(not_found()),
+        };
+        self.publish(publication, request, body).await
+    }
+
+    /// Answers a request below `/v1`.
+    async fn route_api(
+        &mut self,
+        path: &[&str],
+        request: &Request<'_>,
+        body: &Bytes,
+    ) -> Result<Response, Problem> {
+        match (request.method, path) {
+            ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
+            ("GET", ["connect"]) => {
+                let response = upgrade(request, None)?;
+                self.switch(true, |Session { site, client, .. }, batch| {
+                    let lines = (site.lines)(client, batch);
+                    Ok(Box::new(Connect::of_lines(site.server.clone(), client, lines)))
+                })
+                .await?;
+                Ok(response)
+            }
+            ("GET", [name @ ("health" | "version" | "account")]) => {
+                Ok(response::json(&account::describe(name, &self.caller, &self.site.server)))
+            }
+            ("POST", ["account", "token"]) => {
+                let arguments = account::token(&self.caller, body)?;
+                self.run(verb(Op::Token), request, arguments.as_bytes()).await
+            }
+            _ if request.is_upload() => {
+                let name = request.parameter(publication::names("filename")).unwrap_or_default();
+                let channel = self.authorize_upload(request)?;
+                let attachment = self.store_file(&name, channel, body.clone(), 0, request).await?;
+                Ok(response::json(&json!({"attachment": attachment})))
+            }
+            (_, [name]) => self.run(commands::find(name)?, request, body).await,
+            _ => Err(Problem::new(40401, "there is no such page")),
+        }
+    }
+
+    /// Answers a `GET` or `HEAD` request outside of `/v1`. Returns `None` if there is nothing at that address.
+    async fn route_get(
+        &mut self,
+        site: &Site,
+        path: &[&str],
+        request: &Request<'_>,
+    ) -> Result<Option<Response>, Problem> {
+        let server = &site.server;
+        let response = match path {
+            [] | [_] if request.wants_websocket() => {
                 // Many clients know only the port.
                 let found =
                     site.sockets.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
                 let (name, start) = found.ok_or_else(|| {
                     Problem::new(40401, "there is no such WebSocket; a channel's is at /CHANNEL/ws")
                 })?;
-                let head = upgrade(request, Some(name))?;
-                batch.write(&self.client, 0, |out| out.extend_from_slice(&head));
-                let inner = start(&self.client, batch);
-                self.successor = Some(Box::new(Connect::of_bytes(site.server.clone(), &self.client, inner)));
-                Ok(())
+                let response = upgrade(request, Some(name))?;
+                self.switch(true, |Session { client, .. }, batch| {
+                    Ok(Box::new(Connect::of_bytes(server.clone(), client, start(client, batch))))
+                })
+                .await?;
+                response
             }
-            ("GET" | "HEAD", [] | [_]) if is_for_browser(request) => {
-                self.send_file("index.html", request, batch)
+            ["openapi.json"] => response::json(&openapi::describe(&server.hub.name)),
+            ["metrics"] => {
+                response::ok(metrics::MEDIA_TYPE, metrics::write(&self.stats().await?, &server.hub.counters))
             }
-            ("GET" | "HEAD", ["static", name]) => self.send_file(name, request, batch),
-            ("GET", ["_matrix", "push", "v1", "notify"]) => {
-                self.respond(
-                    Response::ok(response::JSON, b"{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n"),
-                    batch,
-                );
-                Ok(())
+            [_] if request.is_on(&["up", "unifiedpush"]) => {
+                response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
             }
-            ("POST", ["_matrix", "push", "v1", "notify"]) => {
-                match publication::from_matrix(&body, &self.url(request))? {
-                    Ok(publication) => self.publish(publication, request, batch),
-                    Err(key) => {
-                        batch.write(&self.client, 0, |out| push_json(&json!({"rejected": [key]}), out));
-                        Ok(())
-                    }
-                }
+            // A browser gets the web client, in any channel.
+            [] | [_] if request.header("accept").is_some_and(|types| types.contains("text/html")) => {
+                return Ok(web::respond("index.html", request).await)
             }
-            ("GET", ["openapi.json"]) => {
-                let description = openapi::describe(&site.server.hub.name);
-                batch.write(&self.client, 0, |out| push_json(&description, out));
-                Ok(())
+            [] | [_] => response::ok(TEXT, format!("{WELCOME}{}\n", server.hub.name)),
+            ["static", name] => return Ok(web::respond(name, request).await),
+            ["_matrix", "push", "v1", "notify"] => {
+                response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
             }
-            ("GET", ["metrics"] | ["v1", "stats"]) => {
-                let stats = Command { verb: verb(Op::Stats), id: None, values: [None; MAX_ARGS] };
-                let call = Call { server: &site.server, caller: &mut self.caller, command: &stats, batch };
-                let Outcome::Reply(Reply::Stats(stats)) = operations::run(call)? else { return Ok(()) };
-                if path.len() > 1 {
-                    batch.write(&self.client, 0, |out| push_json(&account::Stats::from(*stats), out));
-                    return Ok(());
-                }
-                let text = metrics::write(&stats, &site.server.hub.counters);
-                self.respond(Response::ok(metrics::MEDIA_TYPE, text.as_bytes()), batch);
-                Ok(())
-            }
-            ("GET", ["v1", "connect"]) => {
-                let head = upgrade(request, None)?;
-                batch.write(&self.client, 0, |out| out.extend_from_slice(&head));
-                let lines = (site.lines)(&self.client, batch);
-                self.successor = Some(Box::new(Connect::of_lines(site.server.clone(), &self.client, lines)));
-                Ok(())
-            }
-            ("GET", ["v1", name @ ("health" | "version" | "account")]) => {
-                let answer = account::describe(name, &self.caller, &site.server);
-                batch.write(&self.client, 0, |out| push_json(&answer, out));
-                Ok(())
-            }
-            ("POST", ["v1", "account", "token"]) => {
-                let arguments = account::token(&self.caller, &body)?;
-                self.run(verb(Op::Token), request, arguments.as_bytes(), batch)
-            }
-            _ if request.is_upload() => {
-                let name = request.parameter(publication::names("filename")).unwrap_or_default();
-                let channel = self.authorize_upload(request)?;
-                if let Some(attachment) = self.store_file(&name, channel, &body, 0, request, batch)? {
-                    batch.write(&self.client, 0, |out| push_json(&json!({"attachment": attachment}), out));
-                }
-                Ok(())
-            }
-            (_, ["v1", name]) => self.run(commands::find(name)?, request, &body, batch),
-            (_, ["v1", ..]) => Err(Problem::new(40401, "there is no such page")),
-            ("GET", ["file", name]) => {
+            ["file", name] => {
                 let files =
                     site.files.clone().ok_or_else(|| Problem::new(40401, "this server keeps no files"))?;
-                site.server.admit_public(&self.client, batch.now.instant)?;
-                self.successor = Some(Box::new(Download::start(&site.server, &self.client, files, name)));
-                Ok(())
+                server.admit_public(&self.client, Now::read().instant)?;
+                let file = self.wait_for(files.find((*name).to_owned(), self.client.tenant().id)).await?;
+                let file = file.ok_or_else(|| Problem::new(40401, "there is no such file"))?;
+                files::download(files, name, file, request, self.client.clone())
             }
-            ("GET", [topics, "auth"]) => {
+            [topics, "auth"] => {
                 for topic in topics.split(',') {
-                    self.caller.may(Right::Read, Kind::Channel, topic, &site.server.access)?;
+                    self.caller.may(Right::Read, Kind::Channel, topic, &server.access)?;
                 }
-                self.respond(Response::ok(response::JSON, b"{\"success\":true}\n"), batch);
-                Ok(())
+                response::ok(JSON, "{\"success\":true}\n")
             }
-            ("GET", [topics, name]) if kind(name).is_some() => {
-                let (Some(kind), server) = (kind(name), &site.server) else { return Ok(()) };
-                let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
-                let stream =
-                    Stream::start(server, &self.caller, kind, topics, request, upgrade.as_deref(), batch)?;
-                self.successor = Some(Box::new(stream));
-                Ok(())
-            }
-            ("GET", [topic, "publish" | "send" | "trigger"]) | ("PUT" | "POST", [topic]) => {
-                let topic = Cow::Owned((*topic).to_owned());
-                self.publish(publication::read(topic, request, body)?, request, batch)
-            }
-            ("GET", [_]) if request.is_on(&["up", "unifiedpush"]) => {
-                self.respond(Response::ok(response::JSON, b"{\"unifiedpush\":{\"version\":1}}\n"), batch);
-                Ok(())
-            }
-            ("GET" | "HEAD", [] | [_]) => {
-                let text = format!("{WELCOME}{}\n", site.server.hub.name);
-                let is_head = request.method == "HEAD";
-                batch.write(&self.client, 0, |out| Response::ok(TEXT, text.as_bytes()).push(is_head, out));
-                Ok(())
-            }
-            ("PUT" | "POST", [topic, sequence]) => {
-                let mut publication = publication::read(Cow::Owned((*topic).to_owned()), request, body)?;
-                let sequence = publication::check_sequence(sequence)?;
-                publication.headers.set("sequence", sequence);
-                self.publish(publication, request, batch)
-            }
-            ("DELETE", [topic, sequence]) => self.delete(topic, sequence, batch),
-            ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
-                self.publish(publication::about(topic, "message_clear", sequence)?, request, batch)
-            }
-            _ => Err(Problem::new(40401, "there is no such page")),
+            [topics, name] => match stream::KINDS.iter().find(|kind| kind.name == *name) {
+                Some(kind) => self.subscribe(kind, topics, request).await?,
+                None => return Ok(None),
+            },
+            _ => return Ok(None),
+        };
+        Ok(Some(response))
+    }
+
+    /// Answers with a stream of messages.
+    async fn subscribe(
+        &mut self,
+        kind: &'static stream::Kind,
+        topics: &str,
+        request: &Request<'_>,
+    ) -> Result<Response, Problem> {
+        let server = self.site.server.clone();
+        let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
+        let subscribe = Subscribe::read(&server, &self.client, kind, topics, request)?;
+        if subscribe.reads_history_only() {
+            // The status is the only failure that all clients understand.
+            self.wait_for(operations::check_database(&server, &self.caller)).await?;
         }
+        if !request.is_head {
+            self.switch(upgrade.is_some(), |this, batch| {
+                Ok(Box::new(subscribe.start(&server, &this.client, batch)?))
+            })
+            .await?;
+        }
+
+        Ok(upgrade.unwrap_or_else(|| {
+            let pipe = self.pipe.clone();
+            let body = futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
+            // nginx would hold messages back without the last header.
+            response::stream(kind.media_type, body)
+                .with(header::CACHE_CONTROL, "no-cache")
+                .with("x-accel-buffering", "no")
+        }))
     }
 
-    /// Sends a file of the web client.
-    fn send_file(&self, name: &str, request: &Request<'_>, batch: &mut Batch) -> Answered {
-        let file = web::find(name).ok_or_else(|| Problem::new(40401, "there is no such file"))?;
-        let (known, is_head) = (request.header("if-none-match"), request.method == "HEAD");
-        batch.write(&self.client, 0, |out| file.push(known, is_head, out));
-        Ok(())
+    /// Returns this server's counters, if the caller may see them.
+    async fn stats(&mut self) -> Result<StatsReply, Problem> {
+        let command = Command { verb: verb(Op::Stats), id: None, values: [None; MAX_ARGS] };
+        self.in_batch(|Session { site, caller, .. }, batch| {
+            match operations::run(Call { server: &site.server, caller, command: &command, batch })? {
+                Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
+                _ => Err(Problem::new(50001, "the counters are not available")),
+            }
+        })
+        .await
     }
 
-    /// Publishes a message, now or later. The response repeats it.
-    fn publish(
+    /// Publishes a message, now or later. The response repeats it. A file in the publication is the request's `body`.
+    async fn publish(
         &mut self,
         publication: Publication<'_>,
         request: &Request<'_>,
-        batch: &mut Batch,
-    ) -> Answered {
-        let server = self.site.server.clone();
+        body: &Bytes,
+    ) -> Result<Response, Problem> {
         let Publication { channel, text, mut headers, at, file, reply } = publication;
         let is_prepaid = file.is_some();
-        if let Some((name, bytes)) = file {
-            let channel = server.authorize(&self.caller, &channel, batch.now)?.name().to_owned();
+        if let Some((name, _)) = file {
+            let channel = self.site.server.authorize(&self.caller, &channel, Now::read())?.name().to_owned();
             self.authorize_file(Kind::Channel, &channel)?;
             let message_bytes = text.len() + headers.bytes();
-            let Some(kept) = self.store_file(&name, Some(channel), &bytes, message_bytes, request, batch)?
-            else {
-                return Ok(());
-            };
-            headers.set("attachment", &serde_json::to_string(&kept).unwrap_or_default());
+            let stored =
+                Box::pin(self.store_file(&name, Some(channel), body.clone(), message_bytes, request)).await?;
+            headers.set("attachment", &serde_json::to_string(&stored).unwrap_or_default());
         }
         let key = headers.get("sequence");
         let about = reply.map_or_else(|| describe(&channel, &headers, &text), str::to_owned);
-        let arguments = [
-            ("channel", Some(Value::Text(&channel))),
-            ("key", key.as_deref().map(Value::Text)),
-            ("at", at.as_deref().map(Value::Text)),
-            ("data", Some(Value::Text(&text))),
-            ("headers", headers.as_json().map(Value::Json)),
-        ];
-        let command = ntfy_command(if at.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
-        // A message with a file was charged before the file was written.
-        let rate = self.caller.rate.take_if(|_| is_prepaid);
-        let outcome = if at.is_some() {
-            let call = Call { server: &server, caller: &mut self.caller, command: &command, batch };
-            operations::schedule_notification(call)
-        } else {
-            operations::publish_one(&server, &self.caller, &command, batch)
-        };
-        if is_prepaid {
-            self.caller.rate = rate;
-        }
-        self.ongoing.settle(&self.client, command.id, outcome?, &server, batch);
-        Ok(())
+
+        self.execute(Some(&about), |server, caller, batch| {
+            let arguments = [
+                ("channel", Some(Value::Text(&channel))),
+                ("key", key.as_deref().map(Value::Text)),
+                ("at", at.as_deref().map(Value::Text)),
+                ("data", Some(Value::Text(&text))),
+                ("headers", headers.as_json().map(Value::Json)),
+            ];
+            let command =
+                ntfy_command(if at.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
+            if is_prepaid {
+                // It was charged before the file was written. The next batch restores the rate limiter.
+                caller.rate = None;
+            }
+            if at.is_some() {
+                operations::schedule_notification(Call { server, caller, command: &command, batch })
+            } else {
+                operations::publish_one(server, caller, &command, batch)
+            }
+        })
+        .await
     }
 
     /// Cancels the scheduled message with a sequence id, and tells subscribers to remove the notification that has it.
-    fn delete(&mut self, topic: &str, sequence: &str, batch: &mut Batch) -> Answered {
-        let server = self.site.server.clone();
+    async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, Problem> {
         let Publication { channel, text, headers, .. } =
             publication::about(topic, "message_delete", sequence)?;
         let about = describe(&channel, &headers, &text);
+        let publish = move |asker: Asker<'_>, was_only_scheduled| {
+            if was_only_scheduled {
+                return operations::done("");
+            }
+            let arguments = [
+                ("channel", Some(Value::Text(&channel))),
+                ("data", Some(Value::Text(&text))),
+                ("headers", headers.as_json().map(Value::Json)),
+            ];
+            let command = ntfy_command(Op::Publish, asker.id.unwrap_or_default(), &arguments);
+            operations::publish_one(asker.server, asker.caller, &command, asker.batch)
+        };
 
-        let asker = Asker { server: &server, caller: &self.caller, id: Some(&about), batch };
-        let outcome =
-            operations::cancel_notification(asker, topic, sequence, move |asker, was_only_scheduled| {
-                if was_only_scheduled {
-                    return operations::done("");
-                }
-                let arguments = [
-                    ("channel", Some(Value::Text(&channel))),
-                    ("data", Some(Value::Text(&text))),
-                    ("headers", headers.as_json().map(Value::Json)),
-                ];
-                let command = ntfy_command(Op::Publish, asker.id.unwrap_or_default(), &arguments);
-                operations::publish_one(asker.server, asker.caller, &command, asker.batch)
-            })?;
-        self.ongoing.settle(&self.client, Some(&about), outcome, &server, batch);
-        Ok(())
+        let id = Some(about.as_str());
+        self.execute(id, |server, caller, batch| {
+            operations::cancel_notification(Asker { server, caller, id, batch }, topic, sequence, publish)
+        })
+        .await
     }
 
     /// The address at which the sender of a request reaches the hub.
@@ -308,64 +410,40 @@ impl Http {
     }
 
     /// Charges a file and the `message_bytes` that accompany it to the caller's rate limit, and stores the file.
-    ///
-    /// Returns `None` while it is being written. The connection then handles the same request again.
-    fn store_file(
-        &mut self,
+    async fn store_file(
+        &self,
         name: &str,
         channel: Option<String>,
-        bytes: &[u8],
+        content: Bytes,
         message_bytes: usize,
         request: &Request<'_>,
-        batch: &Batch,
-    ) -> Result<Option<Attachment>, Problem> {
+    ) -> Result<Attachment, Problem> {
         let Site { server, files, .. } = &*self.site;
         server.engine()?;
         let files = files.clone().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
-        if let Some(upload) = self.upload.take() {
-            return match upload.take() {
-                Some(kept) => kept.map(Some),
-                None => {
-                    self.upload = Some(upload);
-                    Ok(None)
-                }
-            };
-        }
-        if bytes.len() > files.budget {
+        if content.len() > files.budget {
             return Err(Problem::new(41301, format!("this server has {} bytes for files", files.budget)));
         }
-        self.caller.spend(1, || name.len() + bytes.len() + message_bytes, batch.now)?;
-        let upload = Upload {
-            name: name.to_owned(),
-            channel,
-            content: Bytes::copy_from_slice(bytes),
-            base_url: self.url(request),
-            tenant: self.client.tenant(),
-        };
-        self.upload = Some(ClientTask::spawn(&self.client, upload.store(files)));
-        Ok(None)
+        self.caller.spend(1, || name.len() + content.len() + message_bytes, Now::read())?;
+
+        let (base_url, tenant) = (self.url(request), self.client.tenant());
+        self.wait_for(Upload { name: name.to_owned(), channel, content, base_url, tenant }.store(files)).await
     }
 
     /// Runs a command of the hub. Its reply is the response.
-    fn run(
+    async fn run(
         &mut self,
         verb: &'static Verb,
         request: &Request<'_>,
         body: &[u8],
-        batch: &mut Batch,
-    ) -> Answered {
+    ) -> Result<Response, Problem> {
         let arguments = Arguments::read(verb, request, body)?;
-        self.call(&arguments.command(verb)?, batch)
-    }
-
-    fn call(&mut self, command: &Command<'_>, batch: &mut Batch) -> Answered {
-        let server = self.site.server.clone();
-        let outcome = match command.verb.op {
-            Op::Publish => operations::publish_one(&server, &self.caller, command, batch)?,
-            _ => operations::run(Call { server: &server, caller: &mut self.caller, command, batch })?,
-        };
-        self.ongoing.settle(&self.client, command.id, outcome, &server, batch);
-        Ok(())
+        let command = &arguments.command(verb)?;
+        self.execute(None, |server, caller, batch| match verb.op {
+            Op::Publish => operations::publish_one(server, caller, command, batch),
+            _ => operations::run(Call { server, caller, command, batch }),
+        })
+        .await
     }
 }
 
@@ -395,10 +473,4 @@ fn describe(channel: &str, headers: &Headers<'_>, text: &str) -> String {
     let mut about = Vec::new();
     message::push_about(channel, headers, Payload::Text(text), &mut about);
     String::from_utf8(about).unwrap_or_default()
-}
-
-/// Whether a browser asks for a page to show: the web client, in any channel.
-fn is_for_browser(request: &Request<'_>) -> bool {
-    let is_file = request.path.first().is_some_and(|name| ["metrics", "openapi.json"].contains(&&**name));
-    !is_file && request.header("accept").is_some_and(|kinds| kinds.contains("text/html"))
 }

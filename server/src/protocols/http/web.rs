@@ -1,16 +1,18 @@
 //! The files of the web client, compiled into the program.
 
-use super::response::Response;
+use super::request::Request;
+use super::response::{self, Response, ResponseExt};
+use crate::rt;
+use flate2::write::GzEncoder;
+use flate2::Compression;
+use hyper::{header, StatusCode};
 use std::hash::BuildHasher;
-use std::sync::LazyLock;
+use std::io::Write;
+use std::sync::{LazyLock, OnceLock};
 
-/// Nothing of another host runs or is loaded, except for pictures in messages. DNS prefetching would reveal to the
-/// sender of a link that it was displayed.
-const HEADERS: &str = "Cache-Control: no-cache\r\n\
-    Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-    img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
-    frame-ancestors 'none'\r\n\
-    Referrer-Policy: no-referrer\r\nX-DNS-Prefetch-Control: off\r\n";
+/// Nothing of another host runs or is loaded, except for pictures in messages.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+    img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
     ($($name:literal)*) => {
@@ -25,35 +27,57 @@ files! {
     "welcome.js" "actions.js" "sanitize.js"
 }
 
-/// The version of all files together: a browser asks whether it has them.
+/// The entity tag of all files together, without the prefix `W/`. It is weak because it covers both encodings.
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("\"{:x}\"", foldhash::fast::FixedState::default().hash_one(FILES)));
+/// Each of [`FILES`] in gzip, once it was requested.
+static COMPRESSED: [OnceLock<Vec<u8>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
 
-/// One file.
-pub struct File {
-    name: &'static str,
-    body: &'static [u8],
+/// Returns the file with this name, or 304 if the browser has it.
+pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
+    let index = FILES.iter().position(|(file, _)| *file == name)?;
+    let media_type = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "application/manifest+json",
+    };
+    let response = if request.header("if-none-match").is_some_and(|tags| tags.contains(VERSION.as_str())) {
+        response::empty(StatusCode::NOT_MODIFIED)
+    } else if request.header("accept-encoding").is_some_and(accepts_gzip) {
+        response::ok(media_type, compressed(index).await).with(header::CONTENT_ENCODING, "gzip")
+    } else {
+        response::ok(media_type, FILES[index].1)
+    };
+    let response = response
+        .with_value(header::ETAG, format!("W/{}", *VERSION))
+        .with(header::CACHE_CONTROL, "no-cache")
+        .with(header::VARY, "Accept, Accept-Encoding")
+        .with(header::CONTENT_SECURITY_POLICY, POLICY)
+        .with(header::REFERRER_POLICY, "no-referrer")
+        // Prefetching would reveal to the sender of a link that it was displayed.
+        .with(header::X_DNS_PREFETCH_CONTROL, "off");
+    Some(response)
 }
 
-/// Finds a file by its name.
-pub fn find(name: &str) -> Option<File> {
-    FILES.iter().find(|(file, _)| *file == name).map(|(name, body)| File { name, body })
+/// Reads `Accept-Encoding` (RFC 9110, section 12.5.3).
+fn accepts_gzip(codings: &str) -> bool {
+    codings.split(',').any(|coding| {
+        let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
+        let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok());
+        name.trim().eq_ignore_ascii_case("gzip") && weight != Some(0.0)
+    })
 }
 
-impl File {
-    /// Appends the response. `known` is the version that the browser has.
-    pub fn push(&self, known: Option<&str>, is_head: bool, out: &mut Vec<u8>) {
-        let kind = match self.name.rsplit('.').next() {
-            Some("html") => "text/html; charset=utf-8",
-            Some("css") => "text/css; charset=utf-8",
-            Some("js") => "text/javascript; charset=utf-8",
-            Some("svg") => "image/svg+xml",
-            _ => "application/manifest+json",
-        };
-        let headers = format!("{HEADERS}ETag: {}\r\n", *VERSION);
-        let is_known = known == Some(VERSION.as_str());
-        let (status, body) = if is_known { (304, [].as_slice()) } else { (200, self.body) };
-        Response { status, kind, headers: &headers, body }.push(is_head, out);
+async fn compressed(index: usize) -> &'static [u8] {
+    let compress = move || {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(FILES[index].1).and_then(|()| encoder.finish()).expect("a Vec accepts all writes")
+    };
+    match COMPRESSED[index].get() {
+        Some(bytes) => bytes,
+        None => rt::unblock(move || COMPRESSED[index].get_or_init(compress)).await,
     }
 }
 

@@ -16,6 +16,8 @@ const TOTAL: &str = "*";
 pub struct NewAttachment<'a> {
     /// The last segment of its URL.
     pub name: &'a str,
+    /// The name that it was uploaded with.
+    pub filename: Option<&'a str>,
     /// The channel whose deletion deletes it.
     pub channel: Option<&'a str>,
     /// The tenant that it is charged to.
@@ -26,6 +28,17 @@ pub struct NewAttachment<'a> {
     pub size: usize,
     /// The bytes that it counts towards quotas.
     pub charged: usize,
+}
+
+/// A complete attachment.
+#[derive(Debug, Clone)]
+pub struct Stored {
+    /// The id of its row.
+    pub id: i64,
+    /// Its size in bytes.
+    pub size: usize,
+    /// The name that it was uploaded with.
+    pub filename: Option<String>,
 }
 
 /// A candidate for eviction.
@@ -52,7 +65,7 @@ pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
 
 /// Creates an incomplete attachment without checking quotas, and returns its id.
 pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
-    let NewAttachment { name, channel, owner, created_ms, size, charged } = new;
+    let NewAttachment { name, filename, channel, owner, created_ms, size, charged } = new;
     let charge = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, $2)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
     sql.execute_many(
@@ -60,12 +73,12 @@ pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
         &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(charged as i64)]),
     )?;
 
-    let insert = "INSERT INTO attachment (name, channel, owner, created_ms, size, charged)
-        VALUES ($1, $2, $3, $4, $5, $6) RETURNING id";
-    sql.query_one(insert, &[&name, &channel, &owner, &created_ms, &size, &charged])?.get(0)
+    let insert = "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
+        VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
+    sql.query_one(insert, &[&name, &channel, &owner, &created_ms, &size, &charged, &filename])?.get(0)
 }
 
-/// Writes at most [`CHUNK`] bytes at an offset. Returns false if the attachment was deleted.
+/// Writes at most [`CHUNK`] bytes at an offset, which is a multiple of that. Returns false if the attachment was deleted.
 pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Result<bool, Error> {
     let insert = "INSERT INTO attachment_chunk (attachment, start, data)
         SELECT id, $2, $3 FROM attachment WHERE id = $1 AND state = 0";
@@ -77,11 +90,13 @@ pub fn complete(sql: &mut dyn Sql, id: i64) -> Result<bool, Error> {
     Ok(sql.execute("UPDATE attachment SET state = 1 WHERE id = $1 AND state = 0", &[&id])? > 0)
 }
 
-/// Returns the id and size of a complete attachment that is younger than `max_age_ms`.
-pub fn find(sql: &mut dyn Sql, name: &str, max_age_ms: i64) -> Result<Option<(i64, usize)>, Error> {
+/// Returns a complete attachment that is younger than `max_age_ms`.
+pub fn find(sql: &mut dyn Sql, name: &str, max_age_ms: i64) -> Result<Option<Stored>, Error> {
     let select =
-        "SELECT id, size FROM attachment WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
-    sql.query_opt(select, &[&name, &max_age_ms])?.map(|row| Ok((row.get(0)?, row.get(1)?))).transpose()
+        "SELECT id, size, filename FROM attachment WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
+    sql.query_opt(select, &[&name, &max_age_ms])?
+        .map(|row| Ok(Stored { id: row.get(0)?, size: row.get(1)?, filename: row.get(2)? }))
+        .transpose()
 }
 
 /// Returns the chunk that starts at an offset, unless it was purged.

@@ -3,13 +3,12 @@
 
 use super::super::problem::Problem;
 use super::super::request::Request;
-use super::super::response::{push_last_problem, push_stream_head};
 use super::filter::{passes, Filtered};
 use super::message::{push_event, push_message, push_warning, EVENT};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
-use crate::operations::{check_database, follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
-use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Subscription};
+use crate::operations::{follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
+use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Now, Subscription};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::message::Headers;
@@ -28,7 +27,8 @@ const MAX_FRAME: usize = 4 << 10;
 pub struct Kind {
     /// The last part of its path.
     pub name: &'static str,
-    media_type: &'static str,
+    /// The `Content-Type` of the response.
+    pub media_type: &'static str,
     format: Format,
     /// Appends an event that is not a message.
     event: fn(MessageId, &str, &str, &mut Vec<u8>),
@@ -175,92 +175,85 @@ pub struct Stream {
     is_over: bool,
 }
 
-impl Stream {
-    /// Answers a request with a stream. `upgrade` is the head of the response for a WebSocket.
-    pub fn start(
-        server: &Arc<Server>,
-        caller: &Caller,
+/// A request for a stream that is valid and permitted.
+pub struct Subscribe {
+    kind: &'static Kind,
+    topics: String,
+    subscriptions: Vec<Subscription>,
+    filter: Filtered,
+    is_poll: bool,
+    since: Since,
+}
+
+impl Subscribe {
+    /// Reads and authorizes a request for the messages of `topics`, which are separated by commas.
+    pub fn read(
+        server: &Server,
+        client: &Arc<Client>,
         kind: &'static Kind,
         topics: &str,
         request: &Request<'_>,
-        upgrade: Option<&[u8]>,
-        batch: &mut Batch,
-    ) -> Result<Stream, Problem> {
-        let client = caller.client()?.clone();
-        let filter = Filtered::read(request, &client)?;
+    ) -> Result<Subscribe, Problem> {
+        let filter = Filtered::read(request, client)?;
         let subscribe = |name: &str| {
             let to = Subscription::to(Pattern::parse(name)?);
             Ok(Subscription { number: filter.number, ..to })
         };
-        let new: Vec<Subscription> =
+        let subscriptions: Vec<Subscription> =
             topics.split(',').map(subscribe).collect::<Result<_, hubbub_shared::Refusal>>()?;
-        server.may_subscribe(&client, &new)?;
+        server.may_subscribe(client, &subscriptions)?;
         let is_poll = request.is_on(&["x-poll", "poll", "po"]);
-        let start = since(request, is_poll, batch.now.unix_ms, &server.hub)?;
-        let since = match start {
+        let since = since(request, is_poll, Now::read().unix_ms, &server.hub)?;
+        Ok(Subscribe { kind, topics: topics.to_owned(), subscriptions, filter, is_poll, since })
+    }
+
+    /// Returns whether the response consists of history alone.
+    pub fn reads_history_only(&self) -> bool {
+        self.is_poll && !matches!(self.since, Since::Now)
+    }
+
+    /// Subscribes. From now on the client's output is the stream, even if this fails.
+    pub fn start(
+        self,
+        server: &Arc<Server>,
+        client: &Arc<Client>,
+        batch: &mut Batch,
+    ) -> Result<Stream, Problem> {
+        let Subscribe { kind, topics, subscriptions, filter, is_poll, since } = self;
+        let start = match since {
             Since::Replay(start) => Some(start),
             Since::Now => None,
             Since::Latest => Some(Start::At(batch.now.unix_ms)),
         };
-        let mut stream = Stream {
+        client.begin_stream(&kind.format);
+        if let Some(start) = start.filter(|_| !is_poll) {
+            // A browser that is cut off before it has a message begins there again.
+            batch.write(client, 0, |out| (kind.event)(start.id(), "open", &topics, out));
+        }
+
+        // The reply to a subscription without older messages is the event `open`.
+        let id = start.is_none().then_some("open");
+        let (caller, mut ongoing) = (Caller::new(client.clone()), Ongoing::default());
+        let outcome = match since {
+            Since::Now if is_poll => Outcome::Later,
+            Since::Latest => follow_latest(Asker { server, caller: &caller, id, batch }, subscriptions)?,
+            _ => server.follow(&caller, id, subscriptions, start, batch)?,
+        };
+        ongoing.settle(client, id, outcome, server, batch);
+        Ok(Stream {
             server: server.clone(),
             client: client.clone(),
-            caller: Caller::new(client.clone()),
-            ongoing: Ongoing::default(),
+            caller,
+            is_over: is_poll && ongoing.is_none(),
+            ongoing,
             kind,
-            topics: topics.to_owned(),
+            topics,
             _filter: filter,
             is_poll,
             decoder: websocket::Decoder::default(),
             last_sign: batch.now.instant,
             awaits_pong: false,
-            is_over: false,
-        };
-
-        let mut head = upgrade.unwrap_or_default().to_vec();
-        if upgrade.is_none() {
-            push_stream_head(kind.media_type, &mut head);
-        }
-        if let Some(start) = since.filter(|_| !is_poll) {
-            // A browser that is cut off before it has a message begins there again.
-            (kind.event)(start.id(), "open", topics, &mut head);
-        }
-        let begin = move |asker: Asker<'_>| {
-            let client = asker.caller.client()?;
-            client.begin_stream(&kind.format);
-            asker.batch.write(client, 0, |out| out.extend_from_slice(&head));
-            match start {
-                Since::Now if is_poll => Ok(Outcome::Later),
-                Since::Latest => follow_latest(asker, new),
-                _ => asker.server.follow(asker.caller, asker.id, new, since, asker.batch),
-            }
-        };
-
-        // The reply to a subscription without older messages is the event `open`.
-        let id = since.is_none().then_some("open");
-        let asker = Asker { server, caller: &stream.caller, id, batch };
-        let outcome = if is_poll && since.is_some() {
-            // The status is the only failure that all clients understand, so the head waits.
-            check_database(asker, move |asker, checked| {
-                let Err(refusal) = checked else { return begin(asker) };
-                let client = asker.caller.client()?;
-                asker.batch.write(client, 0, |out| push_last_problem(&Problem::from(&refusal), out));
-                Ok(Outcome::Later)
-            })
-        } else {
-            begin(asker)
-        };
-        match outcome {
-            Ok(outcome) => {
-                stream.ongoing.settle(&client, id, outcome, server, batch);
-                stream.is_over = is_poll && stream.ongoing.is_none();
-            }
-            Err(refusal) => {
-                server.refuse(&client, id, &refusal, batch);
-                stream.is_over = true;
-            }
-        }
-        Ok(stream)
+        })
     }
 }
 

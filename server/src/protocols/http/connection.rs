@@ -1,0 +1,200 @@
+//! Runs hyper on a client's connection, with the hub's timeouts, until it ends or changes its protocol.
+
+use super::request::MAX_HEAD;
+use super::response::{Response, REPLIES};
+use super::session::{Session, Site, Successor};
+use super::transport::{Activity, Transport};
+use crate::net::connection::{Input, Protocol, Served, CLOSED_BY_CLIENT};
+use crate::net::writer::{Receiver, Writer};
+use crate::{rt, supervisor};
+use futures::future::{BoxFuture, FutureExt};
+use hubbub_hub::{Batch, Client, Pipe, Stream};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use parking_lot::Mutex;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{ready, Context, Poll};
+use std::time::{Duration, Instant};
+
+/// The bytes that hyper reads at once, and that it buffers before it stops polling a response's body.
+const MAX_BUFFER: usize = 2 * MAX_HEAD;
+
+/// A client that speaks HTTP. It only passes the connection to hyper.
+pub struct Http {
+    site: Arc<Site>,
+    client: Arc<Client>,
+    /// `None` once hyper has the connection.
+    pipe: Option<Arc<Pipe>>,
+}
+
+impl Http {
+    /// Redirects a client's output, which from now on consists of the bodies of responses.
+    pub fn new(site: &Arc<Site>, client: &Arc<Client>) -> Http {
+        let pipe = client.redirect();
+        client.set_format(&REPLIES);
+        Http { site: site.clone(), client: client.clone(), pipe: Some(pipe) }
+    }
+}
+
+impl Protocol for Http {
+    fn on_data(&mut self, _: &mut Batch, _: Input<'_>) -> usize {
+        0
+    }
+
+    fn is_finished(&self) -> bool {
+        self.pipe.is_none()
+    }
+
+    fn take_over(
+        &mut self,
+        writer: &Arc<Writer>,
+        unread: &mut Vec<u8>,
+    ) -> Option<BoxFuture<'static, Served>> {
+        let (pipe, client) = (self.pipe.take()?, &self.client);
+        let transport =
+            Transport::new(writer.hub.clone(), client.clone(), pipe.clone(), std::mem::take(unread));
+        let (activity, successor) = (transport.activity(), Arc::default());
+        let session = Session::new(&self.site, writer, client, &pipe, &activity, &successor);
+        let service =
+            Service { session: Arc::new(futures::lock::Mutex::new(session)), activity: activity.clone() };
+
+        let http = http1::Builder::new()
+            // `printf … | nc` closes its side before it reads the response.
+            .half_close(true)
+            // Some embedded clients compare the names of headers by case.
+            .title_case_headers(true)
+            // Its timer would cost system calls for each request. See `Driver::poll_timeout`.
+            .header_read_timeout(None)
+            .max_header_size(MAX_HEAD)
+            .max_buf_size(MAX_BUFFER)
+            .serve_connection(transport, service);
+        let (writer, client) = (writer.clone(), client.clone());
+        let driver = Box::new(Driver { http, writer, client, pipe, activity, alarm: rt::Alarm::default() });
+        Some(driver.serve(successor).boxed())
+    }
+}
+
+struct Service {
+    /// Never contended: HTTP/1.1 has one request at a time.
+    session: Arc<futures::lock::Mutex<Session>>,
+    activity: Arc<Mutex<Activity>>,
+}
+
+impl hyper::service::Service<hyper::Request<Incoming>> for Service {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
+        let mut activity = self.activity.lock();
+        (activity.awaits_head, activity.last_progress) = (false, Instant::now());
+        let is_pipelined = !std::mem::take(&mut activity.has_read);
+
+        let session = self.session.clone();
+        Box::pin(async move {
+            if is_pipelined {
+                // One read may contain a thousand requests.
+                rt::turn_of_long_work().await;
+            }
+            Ok(session.lock().await.handle(request).await)
+        })
+    }
+}
+
+/// Polls hyper's connection.
+struct Driver {
+    http: http1::Connection<Transport, Service>,
+    writer: Arc<Writer>,
+    client: Arc<Client>,
+    pipe: Arc<Pipe>,
+    activity: Arc<Mutex<Activity>>,
+    alarm: rt::Alarm,
+}
+
+impl Driver {
+    /// Answers requests until the connection ends, or until a handler puts another protocol into `successor`.
+    async fn serve(mut self: Box<Self>, successor: Arc<Mutex<Option<Successor>>>) -> Served {
+        let ended = poll_fn(|context| {
+            self.client.task.register(context.waker());
+            if !self.client.outbox.is_open() {
+                Pin::new(&mut self.http).graceful_shutdown();
+            }
+            match self.poll(context, true) {
+                Poll::Pending if matches!(*successor.lock(), Some(Successor::Body(_))) => Poll::Ready(None),
+                polled => polled.map(Some),
+            }
+        });
+        let (ended, successor) = (ended.await, successor.lock().take());
+
+        match (ended, successor) {
+            (None, Some(Successor::Body(protocol))) => {
+                // hyper reads nothing while it sends a response, so the protocol notices when the client leaves.
+                rt::spawn(supervisor::isolate_task(async move {
+                    let result = poll_fn(|context| self.poll(context, false)).await;
+                    self.close(result);
+                }));
+                Served::Switched(protocol, Vec::new())
+            }
+            (Some(Ok(())), Some(Successor::Upgrade(protocol))) => {
+                let Driver { http, pipe, .. } = *self;
+                let http1::Parts { read_buf, io, .. } = http.into_parts();
+                pipe.detach();
+                Served::Switched(protocol, [read_buf, io.unread].concat())
+            }
+            (ended, _) => Served::Ended(self.close(ended.unwrap_or(Ok(())))),
+        }
+    }
+
+    /// Polls the connection to its end. The error is the reason for the list of closed clients.
+    fn poll(&mut self, context: &mut Context<'_>, may_idle_out: bool) -> Poll<Result<(), &'static str>> {
+        let Poll::Ready(result) = self.http.poll_unpin(context) else {
+            return self.poll_timeout(context, may_idle_out);
+        };
+        Poll::Ready(match (result, self.activity.lock().failure) {
+            (_, Some(failure)) => Err(failure),
+            // hyper has sent the response to a malformed request.
+            (Err(error), _) if !error.is_parse() && !error.is_incomplete_message() => Err("connection reset"),
+            _ => Ok(()),
+        })
+    }
+
+    /// Ready when the client has read nothing for `--stall-timeout`, or has sent no request for `--idle-timeout`.
+    fn poll_timeout(
+        &mut self,
+        context: &mut Context<'_>,
+        may_idle_out: bool,
+    ) -> Poll<Result<(), &'static str>> {
+        let limits = &self.writer.hub.limits;
+        loop {
+            let Activity { last_progress, is_write_blocked, .. } = *self.activity.lock();
+            let timeout_s = if is_write_blocked { limits.stall_timeout_s } else { limits.idle_timeout_s };
+            let deadline =
+                (is_write_blocked || may_idle_out).then(|| last_progress + Duration::from_secs(timeout_s));
+            ready!(self.alarm.poll(deadline, context));
+
+            if is_write_blocked {
+                self.client
+                    .stalled(&self.writer, format!("nothing was read of what was sent for {timeout_s} s"));
+                return Poll::Ready(Err("connection timed out"));
+            }
+            if !self.client.is_waiting() {
+                // Browsers open connections that they may not need, so this is no error.
+                return Poll::Ready(Ok(()));
+            }
+            self.activity.lock().last_progress = Instant::now();
+        }
+    }
+
+    /// Shuts the socket down, and returns the reason.
+    fn close(&self, result: Result<(), &'static str>) -> &'static str {
+        self.pipe.shutdown(Shutdown::Both);
+        if let Some(socket) = self.client.stream() {
+            socket.shutdown(if result.is_ok() { Shutdown::Write } else { Shutdown::Both });
+        }
+        result.err().unwrap_or(CLOSED_BY_CLIENT)
+    }
+}

@@ -1,0 +1,208 @@
+//! A client's socket as hyper reads and writes it.
+
+use crate::net::connection::{lent_buffer, read_failure, return_buffer};
+use bytes::{Buf, Bytes};
+use hubbub_hub::{Client, Hub, Pipe, Stream};
+use hyper::rt::{Read, ReadBufCursor, Write};
+use parking_lot::Mutex;
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{ready, Context, Poll};
+use std::time::Instant;
+
+/// The state that the transport, the request handler and the timeouts of one connection share.
+pub struct Activity {
+    /// When a request or a part of its body last arrived, or a part of a response was sent. An incomplete head does not count.
+    pub last_progress: Instant,
+    /// Whether the socket accepts no more.
+    pub is_write_blocked: bool,
+    /// Whether no request is being handled, so that the next bytes belong to a head.
+    pub awaits_head: bool,
+    /// Whether the socket was read since the last request. If not, the next one was pipelined.
+    pub has_read: bool,
+    /// Why a read has failed.
+    pub failure: Option<&'static str>,
+}
+
+/// The I/O of one HTTP connection.
+pub struct Transport {
+    hub: Arc<Hub>,
+    client: Arc<Client>,
+    pipe: Arc<Pipe>,
+    activity: Arc<Mutex<Activity>>,
+    /// Bytes that were read, and that hyper has not taken yet.
+    pub unread: Bytes,
+}
+
+impl Transport {
+    /// Wraps a client's socket, from which `unread` was read to detect the protocol.
+    pub fn new(hub: Arc<Hub>, client: Arc<Client>, pipe: Arc<Pipe>, unread: Vec<u8>) -> Transport {
+        let activity = Activity {
+            last_progress: Instant::now(),
+            is_write_blocked: false,
+            awaits_head: true,
+            has_read: true,
+            failure: None,
+        };
+        let unread = escape_target(&unread).unwrap_or(unread).into();
+        Transport { hub, client, pipe, activity: Arc::new(Mutex::new(activity)), unread }
+    }
+
+    /// Returns the state that it shares.
+    pub fn activity(&self) -> Arc<Mutex<Activity>> {
+        self.activity.clone()
+    }
+
+    fn socket(&self) -> io::Result<&dyn Stream> {
+        self.client.stream().ok_or_else(|| ErrorKind::NotConnected.into())
+    }
+
+    /// Reads once into `buffer`, and keeps what does not fit.
+    fn try_read(&mut self, buffer: &mut ReadBufCursor<'_>) -> io::Result<()> {
+        let mut received = lent_buffer();
+        let result = self.socket()?.try_read(&mut received);
+        self.hub.counters.bytes_in.add(received.len() as u64);
+
+        let mut activity = self.activity.lock();
+        activity.has_read = true;
+        let escaped = activity.awaits_head.then(|| escape_target(&received)).flatten();
+        let bytes = escaped.as_deref().unwrap_or(&received);
+        let (now, later) = bytes.split_at(bytes.len().min(buffer.remaining()));
+        buffer.put_slice(now);
+        self.unread = Bytes::copy_from_slice(later);
+        return_buffer(received);
+        result.map(drop)
+    }
+
+    /// Tries `write` until it does not block.
+    fn poll_with<T>(
+        &self,
+        context: &mut Context<'_>,
+        write: impl Fn(&dyn Stream) -> io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        let socket = self.socket()?;
+        loop {
+            let sent = socket.sent();
+            let result = write(socket);
+            let is_blocked = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+            let mut activity = self.activity.lock();
+            if socket.sent() != sent || is_blocked && !activity.is_write_blocked {
+                activity.last_progress = Instant::now();
+            }
+            activity.is_write_blocked = is_blocked;
+            drop(activity);
+            if !is_blocked {
+                return Poll::Ready(result);
+            }
+            ready!(socket.poll_writable(context));
+        }
+    }
+}
+
+impl Read for Transport {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        mut buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        // A client that the hub has closed is at its end.
+        if !self.client.outbox.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        if !self.unread.is_empty() {
+            let length = self.unread.len().min(buffer.remaining());
+            buffer.put_slice(&self.unread[..length]);
+            self.unread.advance(length);
+            if self.unread.is_empty() {
+                self.unread = Bytes::new();
+            }
+            return Poll::Ready(Ok(()));
+        }
+
+        loop {
+            // Each read waits for the reactor, so that other connections get their turn.
+            ready!(self.socket()?.poll_readable(context));
+            let Err(error) = self.try_read(&mut buffer) else { return Poll::Ready(Ok(())) };
+            if let Some(failure) = read_failure(&error, &self.client) {
+                self.activity.lock().failure = Some(failure);
+                return Poll::Ready(Err(error));
+            }
+        }
+    }
+}
+
+impl Write for Transport {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(self.poll_with(context, |socket| socket.try_write(slices)))?;
+        self.activity.lock().last_progress = Instant::now();
+        self.hub.counters.bytes_out.add(written as u64);
+        self.pipe.note_forwarded(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_with(context, |socket| socket.try_flush())
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.socket().map(|socket| socket.shutdown(Shutdown::Write)))
+    }
+}
+
+/// Percent-encodes the bytes of a request's target that hyper would reject or cut off. Returns `None` if there are none, or if
+/// `bytes` does not start with a request line.
+///
+/// curl and many scripts send a URL as it was typed, such as `/ops.>/json` or `?title="x"`, and ntfy accepts that.
+fn escape_target(bytes: &[u8]) -> Option<Vec<u8>> {
+    let is_rejected = |byte: &u8| matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..);
+    let line = &bytes[..memchr::memchr(b'\n', bytes)?];
+    if !line.iter().any(is_rejected) {
+        return None;
+    }
+    let (start, end) = (memchr::memchr(b' ', line)?, memchr::memrchr(b' ', line)?);
+    if !line[..start].iter().all(u8::is_ascii_uppercase) || !line[end..].starts_with(b" HTTP/1.") {
+        return None;
+    }
+
+    let mut escaped = line[..start].to_vec();
+    for byte in &line[start..end] {
+        if is_rejected(byte) {
+            escaped.extend_from_slice(percent_encoding::percent_encode_byte(*byte).as_bytes());
+        } else {
+            escaped.push(*byte);
+        }
+    }
+    escaped.extend_from_slice(&bytes[end..]);
+    Some(escaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_target_of_a_request_line_is_escaped() {
+        let escaped = escape_target(b"GET /a.>/json?t=\"\xfc#\" HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>");
+        let expected = b"GET /a.%3E/json?t=%22%FC%23%22 HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>";
+        assert_eq!(escaped.as_deref(), Some(&expected[..]));
+        for unchanged in
+            ["GET /a HTTP/1.1\r\nTitle: \"x\"\r\n", "Title: \"x\" HTTP/1.1\r\n", "GET /\"", "\"\n"]
+        {
+            assert_eq!(escape_target(unchanged.as_bytes()), None, "{unchanged:?}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! HTTP/1.1 itself: framing, persistent connections, `HEAD` and content codings.
+
+use hubbub_tests::http::{self, ask_on, head};
+use hubbub_tests::{Encoding, Hub};
+use std::io::Read;
+
+#[test]
+fn ambiguous_requests_are_refused_and_end_the_connection() {
+    let hub = Hub::start();
+    for headers in [
+        "Content-Length: 0",
+        "Host: localhost\r\nHost: other",
+        "Host: localhost\r\nContent-Length: 3\r\nContent-Length: 4",
+        "Host: localhost\r\nContent-Length: +3",
+        "Host: localhost\r\nTransfer-Encoding: gzip, chunked",
+        "Host: localhost\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked",
+    ] {
+        let mut socket = hub.socket();
+        socket.send(format!("POST /ops HTTP/1.1\r\n{headers}\r\n\r\n0\r\n\r\n"));
+        assert_eq!(http::read(&mut socket).status, 400, "{headers}");
+        assert_eq!(socket.line(), None, "{headers}");
+    }
+    assert_eq!(hub.stat("messages_in"), 0);
+
+    // A proxy that goes by the length would take the second request for a part of the first one's body.
+    let mut socket = hub.socket();
+    let smuggled = "0\r\n\r\nGET /v1/health HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let headers =
+        format!("Host: localhost\r\nContent-Length: {}\r\nTransfer-Encoding: chunked", smuggled.len());
+    socket.send(format!("POST /ops HTTP/1.1\r\n{headers}\r\n\r\n{smuggled}"));
+    http::read(&mut socket);
+    assert_eq!(socket.line(), None);
+}
+
+#[test]
+fn streams_are_chunked_except_for_http_10() {
+    let hub = Hub::start();
+    hub.http("POST /ops", &[], "one").ok();
+    let poll = |version: &str| {
+        let mut socket = hub.socket();
+        socket.send(format!("GET /ops/raw?poll=1 HTTP/{version}\r\nHost: localhost\r\n\r\n"));
+        String::from_utf8(socket.rest()).unwrap()
+    };
+    assert!(poll("1.1").ends_with("\r\n\r\n4\r\none\n\r\n0\r\n\r\n"), "{}", poll("1.1"));
+    assert!(poll("1.0").ends_with("\r\n\r\none\n"), "{}", poll("1.0"));
+}
+
+#[test]
+fn a_client_that_closes_its_side_gets_its_response() {
+    let hub = Hub::with(["--keep", "ops=1d"]);
+    let mut socket = hub.socket();
+    socket.send("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\nhi");
+    socket.finish();
+    assert_eq!(http::read(&mut socket).ok()["message"], "hi");
+    assert_eq!(socket.line(), None);
+}
+
+#[test]
+fn a_body_that_is_cut_off_is_not_published() {
+    let hub = Hub::start();
+    for framing in ["Content-Length: 9\r\n\r\nhi", "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n"] {
+        let mut socket = hub.socket();
+        socket.send(format!("POST /ops HTTP/1.1\r\nHost: localhost\r\n{framing}"));
+        socket.finish();
+        socket.rest();
+    }
+    assert_eq!(hub.stat("messages_in"), 0);
+}
+
+#[test]
+fn a_url_is_accepted_as_it_was_typed() {
+    let hub = Hub::start();
+    let mut socket = hub.socket();
+    for _ in 0..2 {
+        let sent = ask_on(&mut socket, r#"POST /ops.a?title="Tür"<#1>"#, &[], "<\"#>").ok();
+        assert_eq!([&sent["title"], &sent["message"]], [r#""Tür"<#1>"#, "<\"#>"]);
+    }
+    assert_eq!(hub.stream("/ops.>/raw?poll=1", &[]).rest_lines().len(), 2);
+}
+
+#[test]
+fn head_is_answered_like_get_and_has_no_effect() {
+    let hub = Hub::start();
+    let mut socket = hub.socket();
+    for path in ["/", "/v1/health", "/v1/ping", "/openapi.json", "/metrics", "/ops/json", "/ops/auth"] {
+        assert_eq!(ask_on(&mut hub.socket(), &format!("HEAD {path}"), &[], "").status, 200, "{path}");
+    }
+    for path in ["/ops/publish", "/v1/publish?channel=ops&data=x"] {
+        let refused = ask_on(&mut socket, &format!("HEAD {path}"), &[], "");
+        assert!(refused.status == 405 && refused.head.contains("Allow: POST"), "{refused:?}");
+    }
+    ask_on(&mut socket, "GET /v1/health", &[], "").ok();
+    assert_eq!(hub.stat("messages_in"), 0);
+}
+
+#[test]
+fn the_web_client_is_compressed_for_those_who_accept_it() {
+    let hub = Hub::start();
+    let plain = hub.http("GET /static/main.js", &["Accept-Encoding: gzip;q=0, identity"], "");
+    let mut socket = hub.socket();
+    let headers = "Host: localhost\r\nAccept-Encoding: br, gzip\r\nConnection: close";
+    socket.send(format!("GET /static/main.js HTTP/1.1\r\n{headers}\r\n\r\n"));
+    assert!(head(&mut socket).contains("Content-Encoding: gzip"));
+
+    let (compressed, mut text) = (socket.rest(), String::new());
+    flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).unwrap();
+    assert!(text == plain.body && compressed.len() < text.len() / 2);
+}
+
+#[test]
+fn streams_are_listed_as_clients_and_idle_connections_are_not() {
+    let hub = Hub::start();
+    let mut idle = hub.socket();
+    ask_on(&mut idle, "GET /v1/health", &[], "").ok();
+    let _stream = hub.stream("/ops/json", &[]);
+
+    let listed = hub.client(Encoding::Json).ask("clients").json().clone();
+    let mut encodings: Vec<_> =
+        listed["clients"].as_array().unwrap().iter().map(|row| row["encoding"].as_str().unwrap()).collect();
+    encodings.sort_unstable();
+    encodings.dedup();
+    assert_eq!(encodings, ["json", "json-stream"]);
+}
+
+#[test]
+fn a_stream_that_is_not_read_is_closed_as_a_slow_consumer() {
+    let hub = Hub::with(["--stall-timeout", "1s"]);
+    let stream = hub.stream("/ops/json", &[]);
+    stream.shrink_receive_buffer();
+    let mut publisher = hub.socket();
+    hubbub_tests::wait::until("the stream to be closed", || {
+        for _ in 0..10 {
+            ask_on(&mut publisher, "POST /ops", &[], "x".repeat(30_000)).ok();
+        }
+        (hub.stat("slow_consumers") == 1).then_some(())
+    });
+}
