@@ -181,7 +181,7 @@ impl Driver {
                     .stalled(&self.writer, format!("nothing was read of what was sent for {timeout_s} s"));
                 return Poll::Ready(Err("connection timed out"));
             }
-            if !self.client.is_waiting() {
+            if !self.client.is_waiting() && self.client.outbox.queued() == 0 {
                 // Browsers open connections that they may not need, so this is no error.
                 return Poll::Ready(Ok(()));
             }

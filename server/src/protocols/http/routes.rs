@@ -78,7 +78,9 @@ impl Session {
             return Err(problem);
         }
 
-        let body = body::read(incoming, max, &self.client, &self.activity).await?;
+        let body = body::read(incoming, max, &self.client, &self.activity).await;
+        self.require_open()?;
+        let body = body?;
         (*is_last, self.is_bulky) = (false, body.bytes.len() >= BULKY);
         if self.is_bulky {
             rt::turn_of_long_work().await;

@@ -90,9 +90,14 @@ impl Session {
         }
     }
 
+    /// Fails with 503 if the hub has closed the client, whose rights then follow no changes any more.
+    pub fn require_open(&self) -> Result<(), Problem> {
+        self.client.outbox.is_open().then_some(()).ok_or_else(closed)
+    }
+
     /// Runs `work` in a batch, and waits until the clients that it has queued to are written to.
     ///
-    /// Fails without running it if the hub has closed the client, whose rights then follow no changes any more.
+    /// Fails like [`Session::require_open`], without running it.
     pub async fn in_batch<T>(
         &mut self,
         work: impl FnOnce(&mut Session, &mut Batch) -> Result<T, Problem>,
@@ -100,9 +105,7 @@ impl Session {
         if self.is_bulky && self.writer.is_crowded() {
             rt::turn_of_long_work().await;
         }
-        if !self.client.outbox.is_open() {
-            return Err(closed());
-        }
+        self.require_open()?;
         self.caller.refresh();
 
         let (writer, mut batch) = (self.writer.clone(), Batch::new(Now::read()));
