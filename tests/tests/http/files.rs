@@ -35,8 +35,8 @@ fn a_download_has_its_name_and_can_be_resumed() {
     let hub = Hub::start();
     let content: String = (0..100_000).map(|n| format!("{n:07}")).collect();
     let sent = hub.http("PUT /ops", &["Filename: Übersicht \"1\".csv"], &content).ok();
-    let url = sent["attachment"]["url"].as_str().unwrap();
-    let path = &url[url.find("/file/").unwrap()..];
+    let url = sent["attachment"]["url"].as_str().expect("a url");
+    let path = &url[url.find("/file/").expect("a url")..];
 
     let about = hub.http(&format!("HEAD {path}"), &[], "").head;
     let name = r#"filename="_bersicht _1_.csv"; filename*=UTF-8''%C3%9Cbersicht%20%221%22%2Ecsv"#;

@@ -39,7 +39,7 @@ fn streams_are_chunked_except_for_http_10() {
     let poll = |version: &str| {
         let mut socket = hub.socket();
         socket.send(format!("GET /ops/raw?poll=1 HTTP/{version}\r\nHost: localhost\r\n\r\n"));
-        String::from_utf8(socket.rest()).unwrap()
+        String::from_utf8(socket.rest()).expect("text")
     };
     assert!(poll("1.1").ends_with("\r\n\r\n4\r\none\n\r\n0\r\n\r\n"), "{}", poll("1.1"));
     assert!(poll("1.0").ends_with("\r\n\r\none\n"), "{}", poll("1.0"));
@@ -103,7 +103,7 @@ fn the_web_client_is_compressed_for_those_who_accept_it() {
     assert!(head(&mut socket).contains("Content-Encoding: gzip"));
 
     let (compressed, mut text) = (socket.rest(), String::new());
-    flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).unwrap();
+    flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).expect("gzip");
     assert!(text == plain.body && compressed.len() < text.len() / 2);
 }
 
@@ -115,8 +115,12 @@ fn streams_are_listed_as_clients_and_idle_connections_are_not() {
     let _stream = hub.stream("/ops/json", &[]);
 
     let listed = hub.client(Encoding::Json).ask("clients").json().clone();
-    let mut encodings: Vec<_> =
-        listed["clients"].as_array().unwrap().iter().map(|row| row["encoding"].as_str().unwrap()).collect();
+    let mut encodings: Vec<_> = listed["clients"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|row| row["encoding"].as_str().expect("a name"))
+        .collect();
     encodings.sort_unstable();
     encodings.dedup();
     assert_eq!(encodings, ["json", "json-stream"]);
