@@ -1,5 +1,8 @@
 //! Counters since the start, for `stats`. They are updated once per batch or run, not per message.
 
+use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::Histogram;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -19,35 +22,39 @@ impl Counter {
     }
 }
 
-/// How long something takes: how often it took at most so long.
-#[derive(Debug, Default)]
-pub struct Durations {
-    /// For each bound, those above the one before it; then those above all.
-    counts: [Counter; BOUNDS_US.len() + 1],
-    sum_us: Counter,
+/// A histogram of durations in seconds, with buckets from 50 µs to 10 s.
+#[derive(Debug)]
+pub struct Durations(pub Histogram);
+
+impl Default for Durations {
+    fn default() -> Durations {
+        Durations(Histogram::new([
+            5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 1.0, 10.0,
+        ]))
+    }
 }
 
-/// In microseconds. What is counted takes from some microseconds to some milliseconds, or something is wrong.
-pub const BOUNDS_US: [u64; 12] =
-    [50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 1_000_000];
-
 impl Durations {
-    /// Counts one.
+    /// Records one duration.
     pub fn add(&self, took: Duration) {
-        let us = took.as_micros() as u64;
-        self.counts[BOUNDS_US.partition_point(|bound| *bound < us)].add(1);
-        self.sum_us.add(us);
+        self.0.observe(took.as_secs_f64());
     }
+}
 
-    /// How many took at most as long as each bound, how many there were, and how long they took together, in microseconds.
-    pub fn get(&self) -> ([u64; BOUNDS_US.len()], u64, u64) {
-        let mut so_far = 0;
-        let mut up_to = |counter: &Counter| {
-            so_far += counter.get();
-            so_far
-        };
-        let [bounds @ .., above] = &self.counts;
-        (bounds.each_ref().map(&mut up_to), up_to(above), self.sum_us.get())
+/// The totals of some connections.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Traffic {
+    /// The messages that they have published or sent.
+    pub messages_in: u64,
+    /// The messages that were queued to them.
+    pub messages_out: u64,
+}
+
+impl Traffic {
+    /// Adds one connection.
+    pub fn add(&mut self, messages_in: u64, messages_out: u64) {
+        self.messages_in += messages_in;
+        self.messages_out += messages_out;
     }
 }
 
@@ -67,6 +74,12 @@ pub struct Counters {
     pub refusals: Counter,
     /// From reading what clients sent until all that it led to was written. Not in `stats`.
     pub delivery: Durations,
+    /// From the beginning of a transaction until it was committed or has failed. Not in `stats`.
+    pub commits: Durations,
+    /// Transactions that have failed. Not in `stats`.
+    pub failed_commits: Counter,
+    /// The totals of the closed connections, by the name of their format. Not in `stats`.
+    pub closed: Mutex<BTreeMap<&'static str, Traffic>>,
     /// Replies that clients had to wait for. Not shown.
     pub replies: Counter,
 }

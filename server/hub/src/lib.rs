@@ -46,7 +46,7 @@ pub use channel_manager::{is_servers_own, ChannelManager, Restored, Source};
 pub use client::{Client, Handler, Login, Owner, Subscription, Take, Terms};
 pub use client_manager::{new_name, ClientManager, UNNAMED};
 pub use clock::ClockMonitor;
-pub use counters::{Counters, BOUNDS_US};
+pub use counters::{Counters, Traffic};
 pub use format::Format;
 pub use history::{History, Keep, Past, Record, Since};
 pub use log_limit::LogLimit;
@@ -207,6 +207,9 @@ impl Hub {
             return;
         };
         client.admission.lock().connection = None;
+        let [messages_in, messages_out] =
+            [info.messages_in, info.messages_out].map(Option::unwrap_or_default);
+        self.counters.closed.lock().entry(client.format().name).or_default().add(messages_in, messages_out);
         if slow {
             self.counters.slow_consumers.add(1);
         }

@@ -3,7 +3,9 @@
 use hubbub_hub::{Client, LogLimit};
 use hubbub_shared::refusal::{Code, Refusal};
 use parking_lot::Mutex;
+use prometheus_client::metrics::{counter::Counter, family::Family};
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Instant;
 
 /// The seconds of log lines that a burst of failed logins may use at once.
@@ -12,9 +14,20 @@ const BURST_S: u32 = 60;
 /// One limit per method, and per method for throttled attempts, so that cheap failures cannot mask password guesses.
 static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
 
+/// The logins of this process, by `method` and `result`.
+pub static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> = LazyLock::new(Family::default);
+
+/// Counts a successful login. `method` is as for [`login_failed`].
+pub fn login_succeeded(method: &'static str) {
+    LOGINS.get_or_create(&[("method", method), ("result", "accepted")]).inc();
+}
+
 /// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
 pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, refusal: &Refusal) {
     let kind = (method, refusal.code == Code::RateLimited);
+    LOGINS
+        .get_or_create(&[("method", method), ("result", if kind.1 { "throttled" } else { "refused" })])
+        .inc();
     let Some(left_out) =
         LIMITS.lock().entry(kind).or_insert_with(|| LogLimit::with_burst(BURST_S)).one_more(Instant::now())
     else {

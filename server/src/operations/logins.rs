@@ -65,12 +65,14 @@ impl Server {
         batch: &mut Batch,
     ) -> Result<()> {
         let account = login.account().map(str::to_owned);
-        self.accept(client, login, batch).inspect_err(|refusal| {
-            // A full quota is no attack.
-            if refusal.code != Code::TooMany {
-                audit::login_failed(client, method, account.as_deref(), refusal);
-            }
-        })
+        self.accept(client, login, batch).inspect(|()| audit::login_succeeded(method)).inspect_err(
+            |refusal| {
+                // A full quota is no attack.
+                if refusal.code != Code::TooMany {
+                    audit::login_failed(client, method, account.as_deref(), refusal);
+                }
+            },
+        )
     }
 
     /// Gives a client the name that it wants, and replies to its `hello`.

@@ -42,7 +42,14 @@ impl Protocols {
         let files = attachments.clone().filter(|_| web.files > 0);
         let mqtt = mqtt::Mqtt::new(server);
         let sockets = vec![("mqtt", mqtt::start(&mqtt, true))];
-        let site = Site { server: server.clone(), web: web.clone(), files, lines: native(server), sockets };
+        let site = Site {
+            server: server.clone(),
+            web: web.clone(),
+            files,
+            metrics: Default::default(),
+            lines: native(server),
+            sockets,
+        };
         Protocols {
             server: server.clone(),
             data_dir: data_dir.to_owned(),

@@ -239,9 +239,14 @@ impl Store {
         self.hub.may_expire(hubbub_hub::Now { unix_ms: 0, ..hubbub_hub::Now::read() });
     }
 
+    /// Returns the bytes that wait for the writer.
+    pub fn queued_bytes(&self) -> usize {
+        self.shared.queue.lock().bytes
+    }
+
     /// Whether there is memory for so many bytes more that wait to be written.
     pub fn has_room(&self, bytes: usize) -> bool {
-        memory::may_hold(self.shared.queue.lock().bytes + bytes)
+        memory::may_hold(self.queued_bytes() + bytes)
     }
 
     /// Returns what a commit survives right now. `None` for an SQLite database that works.

@@ -263,7 +263,7 @@ impl Saver {
         adds: &[Adds],
         mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut tries = 0;
+        let (mut tries, began) = (0, Instant::now());
         let written = loop {
             let written = self.database.begin(durability, adds).and_then(|mut transaction| {
                 write(&mut *transaction)?;
@@ -274,6 +274,8 @@ impl Saver {
                 break written;
             }
         };
+        self.hub.counters.commits.add(began.elapsed());
+        self.hub.counters.failed_commits.add(u64::from(written.is_err()));
         if durability == Durability::Disk || !adds.is_empty() {
             self.unswept.get_or_insert(0);
         }

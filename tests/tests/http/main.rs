@@ -3,6 +3,7 @@
 mod commands;
 mod files;
 mod framing;
+mod metrics;
 mod pages;
 mod publishing;
 mod streams;

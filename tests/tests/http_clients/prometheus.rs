@@ -20,6 +20,13 @@ fn promtool(args: &[&str], input: &str) -> Option<Finished> {
 #[test]
 fn promtool_has_nothing_to_say_about_the_metrics() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
+    // promtool reads only Prometheus's own format, in which the description of a counter has the suffix too.
+    let mut metrics = metrics.strip_suffix("# EOF\n").expect("OpenMetrics").to_owned();
+    for line in metrics.clone().lines() {
+        if let Some(name) = line.strip_prefix("# TYPE ").and_then(|line| line.strip_suffix(" counter")) {
+            metrics = metrics.replace(&format!(" {name} "), &format!(" {name}_total "));
+        }
+    }
     let Some(checked) = promtool(&["check", "metrics"], &metrics) else { return };
     assert_eq!((checked.code, checked.stdout + &checked.stderr), (Some(0), String::new()));
 }

@@ -1,66 +1,162 @@
-//! The server's counters in the text form of Prometheus. No label has a value that clients can invent, so their number is
-//! fixed.
+//! The server's metrics in the OpenMetrics format. Clients cannot choose the value of any label, so the number of series is
+//! bounded.
 
-use hubbub_hub::{Counters, BOUNDS_US};
+use crate::logging::audit;
+use crate::operations::Server;
+use crate::rt;
+use hubbub_hub::{Hub, Traffic};
 use hubbub_shared::reply::StatsReply;
-use std::fmt::Write;
+use hubbub_store::repository::{queue, schedule};
+use parking_lot::Mutex;
+use prometheus_client::encoding::text;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The media type.
-pub const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A metric: its name, whether it only grows, what it says, and its value.
+/// The kinds of durable queues, with a pattern of their names.
+const QUEUES: [(&str, &str); 4] =
+    [("group", "group/%"), ("schedule", schedule::QUEUE), ("inbox", "inbox/%"), ("mqtt", "mqtt/session/%")];
+/// Jobs of one kind are counted up to this many. A guess at ten milliseconds of the database's reader.
+const MAX_COUNTED_JOBS: usize = 100_000;
+/// How long a scrape waits for the database. Prometheus gives up after ten seconds by default.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Label = [(&'static str, &'static str); 1];
+
+/// A metric: its name, whether it is a counter, its help, and its value.
 type Row = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
 
 const ROWS: &[Row] = &[
     ("uptime_seconds", false, "Seconds since the server started.", |s| s.uptime_s),
     ("clients", false, "Clients connected now.", |s| s.clients as f64),
-    ("clients_total", true, "Clients that ever connected.", |s| s.clients_total as f64),
-    ("clients_refused_total", true, "Connections refused because the server was full.", |s| {
+    ("connections", true, "Connections accepted.", |s| s.clients_total as f64),
+    ("clients_refused", true, "Connections refused because the server was full.", |s| {
         s.clients_refused as f64
     }),
     ("channels", false, "Channels now.", |s| s.channels as f64),
     ("subscriptions", false, "Subscriptions now.", |s| s.subscriptions as f64),
-    ("messages_received_total", true, "Messages that clients published.", |s| s.messages_in as f64),
-    ("messages_sent_total", true, "Messages queued to clients.", |s| s.messages_out as f64),
-    ("received_bytes_total", true, "Bytes read.", |s| s.bytes_in as f64),
-    ("sent_bytes_total", true, "Bytes written.", |s| s.bytes_out as f64),
-    ("slow_consumers_total", true, "Clients closed because they read too slowly.", |s| {
-        s.slow_consumers as f64
-    }),
-    ("refusals_total", true, "Commands refused.", |s| s.refusals as f64),
+    ("messages_received", true, "Messages that clients published.", |s| s.messages_in as f64),
+    ("messages_sent", true, "Messages queued to clients.", |s| s.messages_out as f64),
+    ("received_bytes", true, "Bytes read.", |s| s.bytes_in as f64),
+    ("sent_bytes", true, "Bytes written.", |s| s.bytes_out as f64),
+    ("slow_consumers", true, "Clients closed because they read too slowly.", |s| s.slow_consumers as f64),
+    ("refusals", true, "Commands refused.", |s| s.refusals as f64),
     ("services", false, "Services offered now.", |s| s.services as f64),
     ("requests_open", false, "Requests that wait for a reply now.", |s| s.requests_open as f64),
-    ("requests_total", true, "Requests to services.", |s| s.requests_total as f64),
+    ("requests", true, "Requests to services.", |s| s.requests_total as f64),
     ("history_bytes", false, "Bytes of history in memory now.", |s| s.history_bytes as f64),
     ("memory_bytes", false, "Memory allocated now.", |s| s.memory_bytes as f64),
     ("peers", false, "Links to other servers now.", |s| s.peers as f64),
-    ("link_received_bytes_total", true, "Bytes read from other servers.", |s| s.link_bytes_in as f64),
-    ("link_sent_bytes_total", true, "Bytes written to other servers.", |s| s.link_bytes_out as f64),
+    ("link_received_bytes", true, "Bytes read from other servers.", |s| s.link_bytes_in as f64),
+    ("link_sent_bytes", true, "Bytes written to other servers.", |s| s.link_bytes_out as f64),
 ];
 
-/// All metrics.
-pub fn write(stats: &StatsReply, counters: &Counters) -> String {
-    let mut text = String::new();
-    let head = |text: &mut String, name: &str, kind: &str, about: &str| {
-        let _ = write!(text, "# HELP hubbub_{name} {about}\n# TYPE hubbub_{name} {kind}\n");
-    };
-    for (name, grows, about, value) in ROWS {
-        head(&mut text, name, if *grows { "counter" } else { "gauge" }, about);
-        let _ = writeln!(text, "hubbub_{name} {}", value(stats));
+/// The state that outlives a scrape.
+#[derive(Default)]
+pub struct Metrics {
+    /// The greatest totals so far of each protocol. A scrape misses the clients that close while it counts, and a counter must
+    /// not decrease.
+    totals: Mutex<BTreeMap<&'static str, Traffic>>,
+}
+
+impl Metrics {
+    /// Returns all metrics. The query of the database is charged to the tenant with this id.
+    pub async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
+        let mut registry = Registry::with_prefix("hubbub");
+        for (name, is_counter, help, value) in ROWS {
+            // The registry appends the full stop.
+            let help = help.trim_end_matches('.');
+            if *is_counter {
+                registry.register(*name, help, ConstCounter::new(value(stats) as u64));
+            } else if value(stats).fract() == 0.0 {
+                registry.register(*name, help, ConstGauge::new(value(stats) as i64));
+            } else {
+                registry.register(*name, help, ConstGauge::new(value(stats)));
+            }
+        }
+        let version = gauges("version", [(env!("CARGO_PKG_VERSION"), 1)]);
+        registry.register("build_info", "The version, as a label", version);
+        let help = "From reading what clients sent until all that it led to was written";
+        registry.register("delivery_seconds", help, server.hub.counters.delivery.0.clone());
+        registry.register("logins", "Logins by method and result", audit::LOGINS.clone());
+        self.register_protocols(server.hub.clone(), registry.sub_registry_with_prefix("protocol")).await;
+        register_store(server, tenant, &mut registry).await;
+
+        let mut encoded = String::new();
+        text::encode(&mut encoded, &registry).expect("a String accepts all writes");
+        encoded
     }
-    head(&mut text, "build_info", "gauge", "The version, as a label.");
-    let _ = writeln!(text, "hubbub_build_info{{version=\"{}\"}} 1", stats.version);
-    let about = "From reading what clients sent until all that it led to was written.";
-    head(&mut text, "delivery_seconds", "histogram", about);
-    let (counts, all, sum_us) = counters.delivery.get();
-    for (bound_us, count) in BOUNDS_US.iter().zip(counts) {
-        let _ = writeln!(text, "hubbub_delivery_seconds_bucket{{le=\"{}\"}} {count}", *bound_us as f64 / 1e6);
+
+    async fn register_protocols(&self, hub: Arc<Hub>, registry: &mut Registry) {
+        let count = move || {
+            // In this order, so that no client counts twice.
+            let (mut all, mut open) = (hub.counters.closed.lock().clone(), BTreeMap::new());
+            for client in hub.clients.all() {
+                let name = client.format().name;
+                all.entry(name)
+                    .or_default()
+                    .add(client.messages_in.load(Ordering::Relaxed), client.outbox.messages());
+                *open.entry(name).or_default() += 1;
+            }
+            (all, open)
+        };
+        let (all, open) = rt::unblock(count).await;
+        registry.register("clients", "Clients connected now", gauges("protocol", open));
+
+        let mut totals = self.totals.lock();
+        for (name, now) in all {
+            let total = totals.entry(name).or_default();
+            total.messages_in = total.messages_in.max(now.messages_in);
+            total.messages_out = total.messages_out.max(now.messages_out);
+        }
+        let [received, sent] = [(); 2].map(|()| Family::<Label, Counter>::default());
+        for (name, total) in totals.iter() {
+            received.get_or_create(&[("protocol", name)]).inc_by(total.messages_in);
+            sent.get_or_create(&[("protocol", name)]).inc_by(total.messages_out);
+        }
+        registry.register("messages_received", "Messages that clients published", received);
+        registry.register("messages_sent", "Messages queued to clients", sent);
     }
-    let _ = writeln!(text, "hubbub_delivery_seconds_bucket{{le=\"+Inf\"}} {all}");
-    let _ = writeln!(
-        text,
-        "hubbub_delivery_seconds_sum {}\nhubbub_delivery_seconds_count {all}",
-        sum_us as f64 / 1e6
-    );
-    text
+}
+
+async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
+    let Some(store) = &server.store else { return };
+    let (counters, in_flight) = (&server.hub.counters, server.hub.groups.deliveries.leases().len());
+    registry.register("store_commit_seconds", "The duration of transactions", counters.commits.0.clone());
+    let failures = ConstCounter::new(counters.failed_commits.get());
+    registry.register("store_commit_failures", "Transactions that have failed", failures);
+    let queued = ConstGauge::new(store.queued_bytes() as i64);
+    registry.register("store_queued_bytes", "Bytes that wait to be committed now", queued);
+    let is_writable = ConstGauge::new(i64::from(store.health().is_none_or(|health| health.writable)));
+    registry.register("store_writable", "Whether the database accepts commits", is_writable);
+    let in_flight = ConstGauge::new(in_flight as i64);
+    registry.register("queue_jobs_in_flight", "Jobs that clients of this server work on now", in_flight);
+
+    let depths = store.query(tenant, |sql| {
+        let depth = |(kind, names)| Ok((kind, queue::depth(sql, names, MAX_COUNTED_JOBS)? as i64));
+        QUEUES.into_iter().map(depth).collect::<Result<Vec<_>, _>>()
+    });
+    // Without the database, the series are absent.
+    let depths = rt::before(Instant::now() + DATABASE_TIMEOUT, depths).await.and_then(Result::ok);
+    let help = "Entries in the durable queues of all servers now, up to 100,000 of each kind";
+    registry.register("queue_jobs", help, gauges("kind", depths.unwrap_or_default()));
+}
+
+fn gauges(
+    label: &'static str,
+    values: impl IntoIterator<Item = (&'static str, i64)>,
+) -> Family<Label, Gauge> {
+    let family = Family::<Label, Gauge>::default();
+    for (name, value) in values {
+        family.get_or_create(&[(label, name)]).set(value);
+    }
+    family
 }

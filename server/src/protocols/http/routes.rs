@@ -252,7 +252,9 @@ impl Session {
             }
             ["openapi.json"] => response::json(&openapi::describe(&server.hub.name)),
             ["metrics"] => {
-                response::ok(metrics::MEDIA_TYPE, metrics::write(&self.stats().await?, &server.hub.counters))
+                let stats = self.stats().await?;
+                let scrape = site.metrics.scrape(server, &stats, self.client.tenant().id);
+                response::ok(metrics::MEDIA_TYPE, self.wait_for(scrape).await)
             }
             [_] if request.is_on(&["up", "unifiedpush"]) => {
                 response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")

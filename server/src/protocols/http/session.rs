@@ -1,6 +1,7 @@
 //! The state that the requests of one connection share. It authenticates each request, and runs commands for the handlers.
 
 use super::credentials::Credentials;
+use super::metrics::Metrics;
 use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, Response};
@@ -28,6 +29,8 @@ pub struct Site {
     pub web: Web,
     /// The files of messages, if any are kept.
     pub files: Option<Arc<Attachments>>,
+    /// The state of `/metrics`.
+    pub metrics: Metrics,
     /// Starts the protocol of JSON lines, for WebSockets that speak it.
     pub lines: Start,
     /// Other protocols over WebSockets, by their name, which is their path and their subprotocol. They get the bytes of the

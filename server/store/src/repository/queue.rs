@@ -258,6 +258,13 @@ pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Er
     Ok(Usage { jobs: row.get(0)?, bytes: row.get(1)? })
 }
 
+/// Counts the jobs of all queues whose names match a `LIKE` pattern, up to `limit`.
+pub fn depth(sql: &mut dyn Sql, names: &str, limit: usize) -> Result<u64, Error> {
+    let select = "SELECT count(*) FROM
+        (SELECT 1 FROM queue JOIN job ON job.queue = queue.id WHERE queue.name LIKE $1 LIMIT $2) AS counted";
+    sql.query_one(select, &[&names, &limit])?.get(0)
+}
+
 /// Deletes an owner's jobs in all queues, and returns their number.
 pub fn delete_by_owner(sql: &mut dyn Sql, owner: &str) -> Result<u64, Error> {
     sql.execute("DELETE FROM job WHERE owner = $1", &[&owner])
