@@ -205,6 +205,12 @@ impl Batch {
         }
     }
 
+    /// Removes a client from the receivers. If it was one, the caller must flush its outbox.
+    pub fn take_receiver(&mut self, client: &Arc<Client>) -> bool {
+        let index = self.dirty.clients.iter().rposition(|other| Arc::ptr_eq(other, client));
+        index.map(|index| self.dirty.clients.remove(index)).is_some()
+    }
+
     /// Ends the batch and returns what has something to write.
     pub fn into_dirty(self) -> Dirty {
         self.dirty

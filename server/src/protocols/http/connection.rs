@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 
 /// The bytes that hyper reads at once, and that it buffers before it stops polling a response's body.
 const MAX_BUFFER: usize = 2 * MAX_HEAD;
+/// One in this many pipelined requests waits until the subscribers are written to. The others share those writes.
+const PIPELINE_BATCH: usize = 32;
 
 /// A client that speaks HTTP. It only passes the connection to hyper.
 pub struct Http {
@@ -92,15 +94,19 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         let mut activity = self.activity.lock();
         (activity.awaits_head, activity.last_progress) = (false, Instant::now());
-        let is_pipelined = !std::mem::take(&mut activity.has_read);
+        let earlier = activity.requests_since_read;
+        activity.requests_since_read += 1;
 
         let session = self.session.clone();
         Box::pin(async move {
-            if is_pipelined {
+            let is_batched = !earlier.is_multiple_of(PIPELINE_BATCH);
+            if earlier > 0 {
                 // One read may contain a thousand requests.
                 rt::turn_of_long_work().await;
             }
-            Ok(session.lock().await.handle(request).await)
+            let mut session = session.lock().await;
+            session.is_batched = is_batched;
+            Ok(session.handle(request).await)
         })
     }
 }

@@ -55,6 +55,8 @@ pub struct Session {
     pub activity: Arc<Mutex<Activity>>,
     /// Whether the body of the current request is large enough to fill the queues of subscribers.
     pub is_bulky: bool,
+    /// Whether the current request need not wait for the writes to subscribers, because a later pipelined one does.
+    pub is_batched: bool,
     writer: Arc<Writer>,
     successor: Arc<Mutex<Option<Successor>>>,
     /// The credentials of the last login. A proxy may send the requests of many people over one connection.
@@ -84,6 +86,7 @@ impl Session {
             pipe: pipe.clone(),
             activity: activity.clone(),
             is_bulky: false,
+            is_batched: false,
             writer: writer.clone(),
             successor: successor.clone(),
             credentials: None,
@@ -113,13 +116,20 @@ impl Session {
 
         let (writer, mut batch) = (self.writer.clone(), Batch::new(Now::read()));
         batch.watch_clock();
-        let ((result, is_long), turn) = writer.run(batch, |batch| {
+        let ((result, is_long, has_output), turn) = writer.run(batch, |batch| {
             let result = work(self, batch);
             batch.ran_command();
-            (result, batch.is_long())
+            (result, batch.is_long(), batch.take_receiver(&self.client))
         });
+        if has_output {
+            // That is a copy to the pipe, which gains nothing from waiting for the end of the turn.
+            writer.flush(&self.client);
+        }
+
         let is_pressed = turn.pressed && (is_long || self.is_bulky);
-        turn.written(&writer).await;
+        if !self.is_batched || is_long || self.is_bulky {
+            turn.written(&writer).await;
+        }
         if is_pressed {
             rt::sleep(PUBLISHER_PAUSE).await;
         } else if is_long {

@@ -20,8 +20,8 @@ pub struct Activity {
     pub is_write_blocked: bool,
     /// Whether no request is being handled, so that the next bytes belong to a head.
     pub awaits_head: bool,
-    /// Whether the socket was read since the last request. If not, the next one was pipelined.
-    pub has_read: bool,
+    /// The requests since the socket was last read. All but the first were pipelined.
+    pub requests_since_read: usize,
     /// Why a read has failed.
     pub failure: Option<&'static str>,
 }
@@ -43,7 +43,7 @@ impl Transport {
             last_progress: Instant::now(),
             is_write_blocked: false,
             awaits_head: true,
-            has_read: true,
+            requests_since_read: 0,
             failure: None,
         };
         let unread = escape_target(&unread).unwrap_or(unread).into();
@@ -66,7 +66,7 @@ impl Transport {
         self.hub.counters.bytes_in.add(received.len() as u64);
 
         let mut activity = self.activity.lock();
-        activity.has_read = true;
+        activity.requests_since_read = 0;
         let escaped = activity.awaits_head.then(|| escape_target(&received)).flatten();
         let bytes = escaped.as_deref().unwrap_or(&received);
         let (now, later) = bytes.split_at(bytes.len().min(buffer.remaining()));
