@@ -271,7 +271,7 @@ pub trait Receiver: Clone + Send + 'static {
     /// The queue of bytes to it.
     fn outbox(&self) -> &Outbox;
     /// The stream that carries its bytes; `None` in tests.
-    fn stream(&self) -> Option<&dyn Stream>;
+    fn output(&self) -> Option<&dyn Stream>;
     /// Wakes the task that reads from it.
     fn wake(&self);
     /// Called when it has read everything after a while.
@@ -285,8 +285,8 @@ impl Receiver for Arc<Client> {
         &self.outbox
     }
 
-    fn stream(&self) -> Option<&dyn Stream> {
-        self.output()
+    fn output(&self) -> Option<&dyn Stream> {
+        Client::output(self)
     }
 
     fn wake(&self) {
@@ -312,7 +312,7 @@ impl Receiver for Arc<dyn Remote> {
         Remote::outbox(&**self)
     }
 
-    fn stream(&self) -> Option<&dyn Stream> {
+    fn output(&self) -> Option<&dyn Stream> {
         Remote::stream(&**self)
     }
 
@@ -364,7 +364,7 @@ impl Writer {
         let stall = Duration::from_secs(self.hub.limits.stall_timeout_s);
         let mut last_words: Option<Instant> = None;
         loop {
-            let Some(stream) = receiver.stream() else { return };
+            let Some(stream) = receiver.output() else { return };
             // The time for a client that is being closed is fixed, however slowly it reads.
             let deadline = last_words.unwrap_or_else(|| Instant::now() + stall);
             let writable = poll_fn(|context| stream.poll_writable(context));
@@ -402,7 +402,7 @@ impl Writer {
     }
 
     fn write_now(&self, receiver: &impl Receiver, chunk: &mut Chunk) -> Written {
-        let Some(stream) = receiver.stream() else { return Written::Broken };
+        let Some(stream) = receiver.output() else { return Written::Broken };
         let mut written = 0;
         while chunk.left() > 0 {
             let (slices, offered) = chunk.slices();
@@ -436,7 +436,7 @@ impl Writer {
 
 /// The last message is written. Ends the stream; the reader waits for the client to close.
 fn ended(receiver: &impl Receiver) {
-    if let Some(stream) = receiver.stream() {
+    if let Some(stream) = receiver.output() {
         stream.shutdown(Shutdown::Write);
     }
 }
@@ -445,7 +445,7 @@ fn ended(receiver: &impl Receiver) {
 fn broken(receiver: &impl Receiver) {
     receiver.outbox().fail();
     receiver.wake();
-    if let Some(stream) = receiver.stream() {
+    if let Some(stream) = receiver.output() {
         stream.shutdown(Shutdown::Both);
     }
 }
