@@ -51,7 +51,7 @@ impl<'a> Request<'a> {
         if codings.next().is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
             || codings.next().is_some()
         {
-            return Err(Problem::new(40000, "send either Content-Length or Transfer-Encoding: chunked"));
+            return Err(Problem::new(40000, "the only Transfer-Encoding is chunked"));
         }
         drop(codings);
 

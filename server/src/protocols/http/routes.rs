@@ -164,7 +164,7 @@ impl Session {
                     .with(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
                     .with(header::ACCESS_CONTROL_MAX_AGE, "86400"))
             }
-            (_, ["v1", rest @ ..]) if !rest.is_empty() => {
+            (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
                 return Box::pin(self.route_api(rest, request, body)).await
             }
             ("GET", [topic, "publish" | "send" | "trigger"]) if !["static", "file"].contains(topic) => {
