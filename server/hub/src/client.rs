@@ -383,7 +383,7 @@ impl Client {
     pub fn has_read_all(&self) -> bool {
         // In this order, or the last of it may be sent in between.
         self.awaits_room.store(true, Ordering::SeqCst);
-        self.outbox.queued() == 0
+        self.outbox.queued() == 0 && !self.pipe.get().is_some_and(|pipe| pipe.has_unsent())
     }
 
     /// Its current name.

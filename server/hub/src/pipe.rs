@@ -38,6 +38,8 @@ pub enum Flow {
 #[derive(Default)]
 struct State {
     bytes: Vec<u8>,
+    /// Whether bytes were accepted since the reader has last flushed the socket.
+    has_unsent: bool,
     flow: Flow,
     /// [`Shutdown::Write`] after the last byte, and [`Shutdown::Both`] if bytes were lost.
     end: Option<Shutdown>,
@@ -95,6 +97,16 @@ impl Pipe {
         }
     }
 
+    /// Records that everything that the reader has taken is in the socket. Returns whether that was the last unsent byte.
+    pub fn note_flushed(&self) -> bool {
+        let mut state = self.state.lock();
+        state.bytes.is_empty() && std::mem::take(&mut state.has_unsent)
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.state.lock().has_unsent
+    }
+
     /// Records that the reader has sent bytes to the socket. A client whose count grows has not stalled.
     pub fn note_forwarded(&self, bytes: usize) {
         self.forwarded.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -122,6 +134,7 @@ impl Stream for Pipe {
             return Err(ErrorKind::WouldBlock.into());
         }
 
+        state.has_unsent = true;
         state.bytes.reserve(accepted);
         let mut left = accepted;
         for slice in slices {
@@ -172,6 +185,15 @@ mod tests {
     fn take(pipe: &Pipe) -> Poll<Option<Result<usize, ErrorKind>>> {
         let taken = pipe.poll_take(&Context::from_waker(Waker::noop()));
         taken.map_ok(|bytes| bytes.len()).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn bytes_are_unsent_until_they_are_taken_and_flushed() {
+        let pipe = Pipe::default();
+        pipe.try_write(&[IoSlice::new(b"x")]).unwrap();
+        assert!(!pipe.note_flushed() && pipe.has_unsent());
+        assert!(take(&pipe).is_ready() && pipe.has_unsent());
+        assert!(pipe.note_flushed() && !pipe.has_unsent());
     }
 
     #[test]

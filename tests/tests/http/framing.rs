@@ -94,6 +94,11 @@ fn head_is_answered_like_get_and_has_no_effect() {
 }
 
 #[test]
+fn the_prefix_of_commands_is_no_channel() {
+    assert_eq!(Hub::start().http("POST /v1", &[], "hi").status, 404);
+}
+
+#[test]
 fn the_web_client_is_compressed_for_those_who_accept_it() {
     let hub = Hub::start();
     let plain = hub.http("GET /static/main.js", &["Accept-Encoding: gzip;q=0, identity"], "");
@@ -124,6 +129,22 @@ fn streams_are_listed_as_clients_and_idle_connections_are_not() {
     encodings.sort_unstable();
     encodings.dedup();
     assert_eq!(encodings, ["json", "json-stream"]);
+}
+
+#[test]
+fn polls_that_are_abandoned_at_any_point_leave_no_client_behind() {
+    let hub = Hub::start();
+    let mut publisher = hub.socket();
+    for _ in 0..40 {
+        ask_on(&mut publisher, "POST /ops", &[], "x".repeat(30_000)).ok();
+        let poll = hub.stream("/ops/json?poll=1", &[]);
+        poll.shrink_receive_buffer();
+        poll.reset();
+    }
+    hubbub_tests::wait::until("the polls to end", || {
+        let listed = ask_on(&mut publisher, "GET /v1/clients", &[], "").body;
+        (!listed.contains("json-stream")).then_some(())
+    });
 }
 
 #[test]

@@ -75,7 +75,15 @@ impl Protocol for Http {
             .max_buf_size(MAX_BUFFER)
             .serve_connection(transport, service);
         let (writer, client) = (writer.clone(), client.clone());
-        let driver = Box::new(Driver { http, writer, client, pipe, activity, alarm: rt::Alarm::default() });
+        let driver = Box::new(Driver {
+            http,
+            writer,
+            client,
+            pipe,
+            activity,
+            alarm: rt::Alarm::default(),
+            closed_at: None,
+        });
         Some(driver.serve(successor).boxed())
     }
 }
@@ -119,6 +127,8 @@ struct Driver {
     pipe: Arc<Pipe>,
     activity: Arc<Mutex<Activity>>,
     alarm: rt::Alarm,
+    /// When the hub was found to have closed the client. Reading slowly earns it no more time after that.
+    closed_at: Option<Instant>,
 }
 
 impl Driver {
@@ -139,10 +149,15 @@ impl Driver {
         match (ended, successor) {
             (None, Some(Successor::Body(protocol))) => {
                 // hyper reads nothing while it sends a response, so the protocol notices when the client leaves.
-                rt::spawn(supervisor::isolate_task(async move {
-                    let result = poll_fn(|context| self.poll(context, false)).await;
-                    self.close(result);
-                }));
+                rt::spawn(async move {
+                    let result =
+                        supervisor::isolate_task(poll_fn(|context| self.poll(context, false).map(Some)))
+                            .await;
+                    self.close(result.unwrap_or(Err("internal error")));
+                    // The protocol may be waiting for the pipe to drain.
+                    self.client.outbox.fail();
+                    self.client.task.wake();
+                });
                 Served::Switched(protocol, Vec::new())
             }
             (Some(Ok(())), Some(Successor::Upgrade(protocol))) => {
@@ -176,7 +191,10 @@ impl Driver {
     ) -> Poll<Result<(), &'static str>> {
         let limits = &self.writer.hub.limits;
         loop {
-            let Activity { last_progress, is_write_blocked, .. } = *self.activity.lock();
+            let Activity { mut last_progress, is_write_blocked, .. } = *self.activity.lock();
+            if is_write_blocked && !self.client.outbox.is_open() {
+                last_progress = *self.closed_at.get_or_insert(last_progress);
+            }
             let timeout_s = if is_write_blocked { limits.stall_timeout_s } else { limits.idle_timeout_s };
             let deadline =
                 (is_write_blocked || may_idle_out).then(|| last_progress + Duration::from_secs(timeout_s));

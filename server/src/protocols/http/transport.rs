@@ -1,6 +1,7 @@
 //! A client's socket as hyper reads and writes it.
 
 use crate::net::connection::{lent_buffer, read_failure, return_buffer};
+use crate::net::writer::Receiver;
 use bytes::{Buf, Bytes};
 use hubbub_hub::{Client, Hub, Pipe, Stream};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -155,7 +156,11 @@ impl Write for Transport {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_with(context, |socket| socket.try_flush())
+        ready!(self.poll_with(context, |socket| socket.try_flush()))?;
+        if self.pipe.note_flushed() {
+            self.client.has_room();
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
