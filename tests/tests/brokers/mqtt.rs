@@ -54,6 +54,55 @@ fn more_retained_messages_arrive_than_a_queue_holds() {
 }
 
 #[test]
+fn retained_messages_precede_live_ones_and_none_comes_twice() {
+    let hub = Hub::start();
+    let mut writer = Connect::default().to(&hub);
+    for (id, expiry_s) in [("clean", 0), ("persistent", 255)] {
+        let topic = |name| format!("{id}/{name}");
+        for name in ["a", "b", "c", "d", "e"] {
+            writer.publish(&topic(name), "old", true);
+        }
+        // With a window of one message, the scan stands still until the reader acknowledges the first.
+        let mut reader = Connect { id, expiry_s, properties: &[0x21, 0, 1], ..Connect::default() }.to(&hub);
+        reader.subscribe("other", 0);
+        reader.subscribe(&topic("#"), 1);
+        let first = reader.message();
+        assert_eq!(first.text, topic("a old"));
+        writer.publish("other", "live", false);
+        writer.publish(&topic("a"), "new", true);
+        writer.publish(&topic("d"), "new", true);
+
+        reader.socket.send(packet(0x40, &[&first.packet]));
+        assert_eq!([(); 3].map(|()| reader.take()), ["b old", "c old", "e old"].map(topic));
+        assert_eq!([(); 3].map(|()| reader.take()), ["other live".into(), topic("a new"), topic("d new")]);
+        reader.nothing_more();
+    }
+}
+
+#[test]
+fn deferred_messages_outlive_the_connection_and_the_scan() {
+    let hub = Hub::start();
+    let mut writer = Connect::default().to(&hub);
+    for topic in ["r/a", "r/b", "r/c"] {
+        writer.publish(topic, "old", true);
+    }
+    let app = Connect { id: "app", expiry_s: 255, properties: &[0x21, 0, 1], ..Connect::default() };
+    let mut reader = app.to(&hub);
+    reader.subscribe("live", 1);
+    reader.subscribe("r/#", 1);
+    reader.message();
+    assert_eq!(writer.publish("live", "1", false), 0);
+    reader.socket.send(packet(0xa2, &[&[0, 2, 0], &text("r/#")]));
+    reader.expect(0xb0);
+    reader.leave();
+
+    let mut reader = app.to(&hub);
+    writer.publish("live", "2", false);
+    let mut live = std::iter::repeat_with(|| reader.take()).filter(|text| text.starts_with("live"));
+    assert_eq!([live.next().unwrap(), live.next().unwrap()], ["live 1", "live 2"]);
+}
+
+#[test]
 fn acknowledgements_keep_their_order_while_a_kept_channel_waits_for_the_disk() {
     let hub = Hub::with(["--keep", "kept=1d"]);
     let mut writer = Connect::default().to(&hub);

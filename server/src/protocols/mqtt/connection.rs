@@ -20,6 +20,7 @@ use hubbub_shared::limits::{MAX_OPEN_QUESTIONS, MAX_SESSION_EXPIRY_S};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::Change;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -337,29 +338,27 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends some retained messages. It stops before the batch is long: the client would not be read then.
+    /// Sends some retained messages, and after them the deferred live ones. It stops before the batch is long: the client
+    /// would not be read then.
     fn scan(&mut self, batch: &mut Batch) {
         while self.may_scan() && batch.work() < MAX_WORK / 2 {
-            if !self.scans[0].step(&self.mqtt.retained, &self.session, batch)
-                && self.scans.pop_front().is_some()
-                && self.scans.is_empty()
-            {
-                self.scans = VecDeque::new();
-                self.session.end_scans();
-                if let Some(fence) = self.session.fence {
-                    let write = Write::Change(self.session.key, fence, vec![Change::RetainedSent], None);
-                    self.session.buffer.push(write, batch.now.instant);
-                }
+            let Some(scan) = self.scans.front_mut() else {
+                self.scans.shrink_to_fit();
+                self.session.resume_live(batch);
+                continue;
+            };
+            if !scan.step(&self.mqtt.retained, &self.session, batch) {
+                self.scans.pop_front();
             }
         }
-        if !self.scans.is_empty() {
+        if self.session.is_deferring.load(Ordering::Relaxed) {
             self.next_scan = Instant::now() + SCAN_PAUSE;
         }
     }
 
-    /// Whether there are retained messages to send, and room for them.
+    /// Whether there are retained or deferred messages to send, and room for them.
     fn may_scan(&self) -> bool {
-        !self.scans.is_empty()
+        self.session.is_deferring.load(Ordering::Relaxed)
             && self.reads_left.is_none()
             && !self.session.is_backed_up()
             && (self.client.has_read_all() || !self.client.outbox.is_filling())

@@ -73,6 +73,9 @@ pub struct Queue {
     sent: usize,
     bytes: usize,
     last_packet: u16,
+    /// Live messages of any QoS that wait until the retained ones are sent.
+    deferred: VecDeque<Entry>,
+    deferred_bytes: usize,
 }
 
 /// What an acknowledgement has done.
@@ -84,7 +87,7 @@ pub enum Acked<'a> {
 }
 
 impl Queue {
-    /// The size of its messages.
+    /// The size of its messages, without the deferred ones.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -99,9 +102,30 @@ impl Queue {
         self.sent < self.entries.len()
     }
 
-    /// All entries.
+    /// All entries with QoS 1 or 2, including the deferred ones.
     pub fn entries(&mut self) -> impl Iterator<Item = &mut Entry> {
-        self.entries.iter_mut()
+        self.entries.iter_mut().chain(self.deferred.iter_mut().filter(|entry| entry.delivery.qos > 0))
+    }
+
+    /// The size of the deferred messages.
+    pub fn deferred_bytes(&self) -> usize {
+        self.deferred_bytes
+    }
+
+    /// Sets an entry aside until [`Queue::pop_deferred`].
+    pub fn defer(&mut self, entry: Entry) {
+        self.deferred_bytes += entry.bytes();
+        self.deferred.push_back(entry);
+    }
+
+    /// Removes the oldest deferred entry.
+    pub fn pop_deferred(&mut self) -> Option<Entry> {
+        let Some(entry) = self.deferred.pop_front() else {
+            self.deferred.shrink_to_fit();
+            return None;
+        };
+        self.deferred_bytes -= entry.bytes();
+        Some(entry)
     }
 
     /// Adds an entry. Those of an earlier connection that have a packet id must come first.

@@ -1,5 +1,5 @@
 //! Sends a new subscription the retained messages that it covers. There may be many, so it continues as the client takes them.
-//! Each is read from the cache when it is sent, so it is never older than a live one that came before.
+//! Each is read from the cache when it is sent. The session defers its live messages until all scans have ended.
 
 use super::filter::{Filter, Parsed};
 use super::message::{Delivery, Terms};
@@ -43,7 +43,7 @@ impl Scan {
             let mut state = session.state.lock();
             if !state.is_superseded(number, &channel) {
                 let entry = Entry::new(id, Delivery { retain: true, ..delivery });
-                session.deliver(&mut state, entry, &channel, &draft.item(), batch);
+                session.deliver_now(&mut state, entry, &channel, &draft.item(), batch);
             }
         }
         self.after = channel;

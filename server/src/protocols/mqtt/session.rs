@@ -1,6 +1,9 @@
 //! The session of one connection: its subscriptions, and the messages on their way to it. [`super::sessions`] begins and
 //! ends it.
 //!
+//! A new subscription gets its retained messages in parts (see [`super::scan`]). Meanwhile, all live messages of the session
+//! are *deferred*, so the client sees the order of a broker that sends them at once.
+//!
 //! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
 
 use super::buffer::{Buffer, Progress, Write};
@@ -16,7 +19,7 @@ use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead, is_hubs_own};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::sessions::Fence;
+use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,8 +51,8 @@ pub struct Session {
     pub fence: Option<Fence>,
     /// Where its changes go.
     pub buffer: Arc<Buffer>,
-    /// Whether some subscription still lacks retained messages.
-    pub is_scanning: AtomicBool,
+    /// Whether live messages are deferred: from the start of a scan until the last of them is sent. Changes under the lock.
+    pub is_deferring: AtomicBool,
     /// What changes.
     pub state: Mutex<State>,
 }
@@ -67,15 +70,28 @@ pub struct State {
     pub expiry_s: u32,
     /// What is published if the connection breaks.
     pub will: Option<Box<Will>>,
-    /// The retained messages that other servers have replaced during a scan, by subscription number and channel. The cache
-    /// may lag behind these live messages.
+    /// Whether some subscription still lacks retained messages.
+    pub is_scanning: bool,
+    /// The retained messages that a deferred one replaces, by subscription number and channel. The scan skips them, because it
+    /// would send the new value a second time.
     pub superseded: HashSet<(u64, Box<str>)>,
 }
 
 impl State {
-    /// Returns whether a subscription has had a newer retained message of a channel than the cache may have.
+    /// Returns whether a subscription gets the latest retained message of a channel as a live one.
     pub fn is_superseded(&self, number: u64, channel: &str) -> bool {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
+    }
+
+    /// Sets a live message aside until the retained ones are sent.
+    fn defer(&mut self, entry: Entry) {
+        let Some(link) = &mut self.link else { return };
+        if let Some((channel, draft)) = entry.message.as_deref() {
+            if self.is_scanning && Terms::of(draft.headers.as_json()).retain {
+                self.superseded.insert((entry.id.1, channel.as_str().into()));
+            }
+        }
+        link.queue.defer(entry);
     }
 
     /// Returns whether a stored subscription still exists.
@@ -156,9 +172,10 @@ impl Session {
         if known.is_none() {
             admit(&filter)?;
         }
-        let was_scanning = self.is_scanning.fetch_or(filter.lacks_retained, Ordering::Relaxed);
-        self.route(&filter, batch)
-            .inspect_err(|_| self.is_scanning.store(was_scanning, Ordering::Relaxed))?;
+        if filter.lacks_retained {
+            self.begin_scans();
+        }
+        self.route(&filter, batch)?;
         let filters = &mut self.state.lock().filters;
         match filters.iter_mut().find(|known| known.number == filter.number) {
             Some(known) => *known = filter.clone(),
@@ -173,7 +190,9 @@ impl Session {
     /// Subscribes to the filters of a resumed session. Those that are refused now get no messages.
     pub fn route_all(self: &Arc<Self>, batch: &mut Batch) {
         let filters = self.state.lock().filters.clone();
-        self.is_scanning.store(filters.iter().any(|filter| filter.lacks_retained), Ordering::Relaxed);
+        if filters.iter().any(|filter| filter.lacks_retained) {
+            self.begin_scans();
+        }
         for filter in &filters {
             let _ = self.route(filter, batch);
         }
@@ -213,12 +232,41 @@ impl Session {
         Some(number)
     }
 
-    /// Records that all subscriptions have had their retained messages.
-    pub fn end_scans(&self) {
+    fn begin_scans(&self) {
         let mut state = self.state.lock();
-        state.filters.iter_mut().for_each(|filter| filter.lacks_retained = false);
-        state.superseded = HashSet::new();
-        self.is_scanning.store(false, Ordering::Relaxed);
+        state.is_scanning = true;
+        self.is_deferring.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that all subscriptions have had their retained messages, and sends the oldest deferred message.
+    pub fn resume_live(&self, batch: &mut Batch) {
+        let mut state = self.state.lock();
+        if std::mem::take(&mut state.is_scanning) {
+            state.filters.iter_mut().for_each(|filter| filter.lacks_retained = false);
+            state.superseded = HashSet::new();
+            if let Some(fence) = self.fence {
+                let write = Write::Change(self.key, fence, vec![Change::RetainedSent], None);
+                self.buffer.push(write, batch.now.instant);
+            }
+        }
+        self.send_deferred(&mut state, batch);
+    }
+
+    /// Sends the oldest deferred message, or ends the deferral if there is none.
+    fn send_deferred(&self, state: &mut State, batch: &mut Batch) {
+        let next = state.link.as_mut().and_then(|link| Some((link.queue.pop_deferred()?, link)));
+        let Some((entry, link)) = next else {
+            return self.is_deferring.store(false, Ordering::Relaxed);
+        };
+        batch.worked(STORED / 4 + entry.bytes());
+        if entry.delivery.qos > 0 {
+            link.queue.push(entry);
+            self.send(link, batch);
+        } else if let Some((channel, draft)) = entry.message.as_deref() {
+            if self.is_deliverable(&entry, link.login.as_deref(), batch) {
+                self.write((link.wire, link.max_packet), entry.delivery, channel, &draft.item(), batch);
+            }
+        }
     }
 
     /// Whether the client may read a channel now.
@@ -233,11 +281,35 @@ impl Session {
         self.state.lock().link.as_ref().is_some_and(|link| is_filling(&link.queue))
     }
 
-    /// Sends a message, or queues it to the connection.
+    /// Sends a live message, or queues it to the connection.
     pub fn deliver(
         &self,
         state: &mut State,
-        mut entry: Entry,
+        entry: Entry,
+        channel: &str,
+        item: &Item<'_>,
+        batch: &mut Batch,
+    ) {
+        if !self.is_deferring.load(Ordering::Relaxed) {
+            return self.deliver_now(state, entry, channel, item, batch);
+        }
+        let Some(link) = &mut state.link else { return };
+        let Some(entry) = self.copy(link, entry, channel, item, batch) else { return };
+        state.defer(entry);
+
+        // Two for each new one, so that the deferral ends however fast the publishers are.
+        for _ in 0..2 {
+            if !state.is_scanning && !self.client.outbox.is_filling() {
+                self.send_deferred(state, batch);
+            }
+        }
+    }
+
+    /// Like [`Session::deliver`], but ahead of the deferred messages.
+    pub fn deliver_now(
+        &self,
+        state: &mut State,
+        entry: Entry,
         channel: &str,
         item: &Item<'_>,
         batch: &mut Batch,
@@ -257,35 +329,53 @@ impl Session {
             return;
         }
 
+        if let Some(entry) = self.copy(link, entry, channel, item, batch) {
+            link.queue.push(entry);
+            self.send(link, batch);
+        }
+    }
+
+    /// Copies a message that has to wait, and schedules its storage. Closes the client as a slow consumer if there is no room.
+    fn copy(
+        &self,
+        link: &mut Link,
+        mut entry: Entry,
+        channel: &str,
+        item: &Item<'_>,
+        batch: &mut Batch,
+    ) -> Option<Entry> {
         // A full queue of an earlier time must leave room for what comes while it is sent.
-        let (bytes, max) = (link.queue.bytes(), self.server.hub.limits.max_queue);
+        let (bytes, max) =
+            (link.queue.bytes() + link.queue.deferred_bytes(), self.server.hub.limits.max_queue);
         if bytes > 2 * max || !memory::may_hold(bytes) {
             // A session over its quota loses new messages. Otherwise any subscriber could make the hub refuse publishers.
             if bytes > 2 * max {
                 entry.release_hold();
             }
             batch.pushed(&self.client, self.client.outbox.overflow());
-            return;
+            return None;
         }
         batch.pressed |= bytes > max / 2;
         batch.worked(STORED / 4 + item.payload.len());
-        if self.fence.is_some() {
+        if self.fence.is_some() && entry.delivery.qos > 0 {
             let at = batch.now.instant + if entry.hold.is_some() { ACK_WAIT } else { WRITE_BEHIND };
             entry.store_at = Some(at);
             self.save_by(link, at);
         }
-        link.queue.push(entry.with(channel, item));
-        self.send(link, batch);
+        Some(entry.with(channel, item))
     }
 
     /// Queues the stored entries up to `position`, and starts to send if they are the first.
     pub fn load(&self, mut entries: Vec<Entry>, position: i64, batch: &mut Batch) {
-        let Some(link) = &mut self.state.lock().link else { return };
+        let mut state = self.state.lock();
+        let Some(link) = &mut state.link else { return };
         batch.worked(STORED / 16 * entries.len());
         if link.cursor.replace(position).is_none() {
             // What an earlier connection had in flight is repeated first (MQTT 5.0, section 4.4).
             entries.sort_by_key(|entry| entry.delivery.packet == 0);
             link.queue.prepend(entries);
+        } else if self.is_deferring.load(Ordering::Relaxed) {
+            return entries.into_iter().for_each(|entry| state.defer(entry));
         } else {
             entries.into_iter().for_each(|entry| link.queue.push(entry));
         }
@@ -376,13 +466,7 @@ impl Session {
                 });
                 continue;
             };
-            let is_due =
-                delivery.is_repeated || Terms::of(draft.headers.as_json()).expires_ms > batch.now.unix_ms;
-            // The right may have been revoked since the message was queued. An inbox depends on no rule.
-            let may_read = channel.starts_with("$inbox.") && !entry.is_stored
-                || self.server.access.may_see(link.login.as_deref(), Kind::Channel, channel);
-            if !is_due
-                || !may_read
+            if !self.is_deliverable(entry, link.login.as_deref(), batch)
                 || !self.write((wire, link.max_packet), delivery, channel, &draft.item(), batch)
             {
                 if let Some(entry) = link.queue.take_back() {
@@ -393,6 +477,17 @@ impl Session {
                 self.save_by(link, batch.now.instant + WRITE_BEHIND);
             }
         }
+    }
+
+    /// Returns whether a message that has waited is neither expired nor denied by now.
+    fn is_deliverable(&self, entry: &Entry, login: Option<&Login>, batch: &Batch) -> bool {
+        let Some((channel, draft)) = entry.message.as_deref() else { return false };
+        let is_due =
+            entry.delivery.is_repeated || Terms::of(draft.headers.as_json()).expires_ms > batch.now.unix_ms;
+        // An inbox depends on no rule.
+        is_due
+            && (channel.starts_with("$inbox.") && !entry.is_stored
+                || self.server.access.may_see(login, Kind::Channel, channel))
     }
 
     /// Writes a message. Returns false if it is longer than the client accepts: it is left out then.
@@ -450,18 +545,13 @@ impl Handler for Route {
         {
             return Take::First(0, 0);
         }
-        let may_supersede =
-            filter.lacks_retained && publisher.is_none() && session.is_scanning.load(Ordering::Relaxed);
-        if self.is_shared && !may_supersede {
+        if self.is_shared && !session.is_deferring.load(Ordering::Relaxed) {
             return Take::First(messages.len(), message::shared_number(filter.id, filter.has(KEEPS_RETAIN)));
         }
 
         let mut state = session.state.lock();
         for one in messages {
             let terms = Terms::of(one.headers);
-            if may_supersede && terms.retain {
-                state.superseded.insert((filter.number, one.channel.into()));
-            }
             let entry = Entry::new((one.id.unwrap_or_default(), filter.number), filter.delivery(&terms));
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(one.channel) {
                 session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);

@@ -335,7 +335,7 @@ impl Mqtt {
             client,
             fence: attached.fence,
             buffer: self.buffer.clone(),
-            is_scanning: AtomicBool::new(false),
+            is_deferring: AtomicBool::new(false),
             state: Mutex::new(state),
         });
 
