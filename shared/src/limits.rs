@@ -37,6 +37,8 @@ pub const MAX_TOKEN_RULES: usize = 100;
 pub const MAX_ACCOUNT_RULES: usize = 1_000;
 /// Distinct filters of HTTP streams on one server. A guess at a millisecond per message; over it: status 429.
 pub const MAX_STREAM_FILTERS: usize = 500;
+/// Channels or patterns that one command or URL may name; over it: `too-many`. A guess: they are authorized in one turn.
+pub const MAX_COMMAND_CHANNELS: usize = 1_000;
 /// Wildcard patterns of one subscription with `since`; over it: `too-many`. A guess: each is compared with every channel.
 pub const MAX_REPLAYED_PATTERNS: usize = 64;
 /// The shortest retention that a user who is no admin may set; below it: `not-allowed`. A guess: a shorter one would erase the
@@ -146,7 +148,7 @@ pub struct Limits {
     pub max_queue: usize,
     /// Seconds that a queue may wait without progress. Protocol; over it: `slow-consumer`, close.
     pub stall_timeout_s: u64,
-    /// Subscriptions of one client. Protocol; over it: `too-many`.
+    /// Subscriptions of one client. Enough for 5,000 MQTT filters like `a/#`, which count twice; over it: `too-many`.
     pub max_subscriptions: usize,
     /// Memory that the server may use, in bytes. A quarter of the machine's. Unused channels and histories are dropped
     /// before it is reached, and clients that hold much are refused more: `too-many`.
@@ -197,7 +199,7 @@ impl Default for Limits {
             max_frame: 1 << 20,
             max_queue: 8 << 20,
             stall_timeout_s: 10,
-            max_subscriptions: 1_000,
+            max_subscriptions: 10_000,
             max_memory: 1 << 30,
             max_clients: 960,
             max_channels: 1 << 20,

@@ -16,6 +16,7 @@ use hubbub_shared::reply::ClientInfo;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -72,9 +73,34 @@ struct State {
     name: ClientName,
     login: Option<Arc<Login>>,
     gone: bool,
+    /// Sorted by number.
     subscriptions: Vec<Subscription>,
     /// State that few clients need.
     extra: Option<Box<Extra>>,
+}
+
+impl State {
+    /// Returns the index of the subscription that `new` replaces. For one with a handler, this is a binary search.
+    fn find(&self, new: &Subscription) -> Option<usize> {
+        let range =
+            if new.handler.is_some() { self.numbered(new.number) } else { 0..self.subscriptions.len() };
+        range.into_iter().find(|at| self.subscriptions[*at].is_same(new))
+    }
+
+    /// Returns the indexes of the subscriptions with a number.
+    fn numbered(&self, number: u64) -> Range<usize> {
+        let all = &self.subscriptions;
+        all.partition_point(|it| it.number < number)..all.partition_point(|it| it.number <= number)
+    }
+
+    fn insert(&mut self, new: Subscription) {
+        /// There are many clients, and most have fewer subscriptions. Their lists have no spare capacity.
+        const FEW: usize = 64;
+        if self.subscriptions.len() < FEW {
+            self.subscriptions.reserve_exact(1);
+        }
+        self.subscriptions.insert(self.numbered(new.number).end, new);
+    }
 }
 
 #[derive(Default)]
@@ -460,8 +486,8 @@ impl Client {
             .map(|group| quota.acquire_group(pattern, group))
             .transpose()?
             .unwrap_or_default();
-        if let Some(old) = self.state.lock().subscriptions.iter().find(|old| old.is_same(new)) {
-            let [memory, channel, _] = old.leases.clone();
+        if let Some(old) = self.replaced_by(new) {
+            let [memory, channel, _] = old.leases;
             return Ok([memory, channel, group]);
         }
 
@@ -491,7 +517,13 @@ impl Client {
     /// Whether it may have one more subscription.
     pub fn has_room_for(&self, new: &Subscription, max: usize) -> bool {
         let state = self.state.lock();
-        state.subscriptions.len() < max || state.subscriptions.iter().any(|s| s.is_same(new))
+        state.subscriptions.len() < max || state.find(new).is_some()
+    }
+
+    /// Returns the subscription that `new` would replace.
+    pub fn replaced_by(&self, new: &Subscription) -> Option<Subscription> {
+        let state = self.state.lock();
+        state.find(new).map(|at| state.subscriptions[at].clone())
     }
 
     /// Records a subscription and runs the closure under the same lock, so that a client that leaves at this moment
@@ -506,17 +538,20 @@ impl Client {
         if state.gone {
             return Ok(());
         }
-        match state.subscriptions.iter().position(|s| s.is_same(&new)) {
+        match state.find(&new) {
             Some(at) => {
                 enter(Some(&state.subscriptions[at]), &new);
-                state.subscriptions[at] = new;
+                if state.subscriptions[at].number == new.number {
+                    state.subscriptions[at] = new;
+                } else {
+                    state.subscriptions.remove(at);
+                    state.insert(new);
+                }
             }
             None if state.subscriptions.len() >= max => return Err(Code::TooMany),
             None => {
                 enter(None, &new);
-                // Grow by one: there are many clients, and most have few subscriptions.
-                state.subscriptions.reserve_exact(1);
-                state.subscriptions.push(new);
+                state.insert(new);
             }
         }
         Ok(())
@@ -536,7 +571,7 @@ impl Client {
     pub fn unsubscribe(&self, which: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
         let mut state = self.state.lock();
         let at = state.subscriptions.iter().position(which)?;
-        Some(state.subscriptions.swap_remove(at))
+        Some(state.subscriptions.remove(at))
     }
 
     /// How many subscriptions it has.

@@ -153,7 +153,7 @@ options! {
     "persistent-timeout" "DURATION" ["60s"]
         "How long a client of the persistent protocol may stay silent before it is closed. Must be longer \
          than the interval of its pings";
-    "max-subscriptions" "N" ["1000"]
+    "max-subscriptions" "N" ["10000"]
         "The most subscriptions of one client. Further ones are refused";
     "user-connections" "N" ["0"]
         "The most connections of one user: an account, or an address from which nobody has logged in; 0 is a fair share of max-clients";

@@ -10,7 +10,7 @@ use hubbub_hub::{is_servers_own, Batch, Client, Since, Subscription, Terms};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
 use hubbub_shared::cursor::Cursor;
-use hubbub_shared::limits::{MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS};
+use hubbub_shared::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -34,8 +34,10 @@ fn patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     words.iter().map(|word| Pattern::parse(word)).collect()
 }
 
-/// Refuses a list of more than `max` channels with `too-many`. Call it before authorizing each of them.
+/// Refuses a list of more than `max` or [`MAX_COMMAND_CHANNELS`] channels with `too-many`. Call it before authorizing each of
+/// them.
 pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
+    let max = max.min(MAX_COMMAND_CHANNELS);
     if count > max {
         return Err(Refusal::new(Code::TooMany, format!("one command may name at most {max} channels")));
     }
@@ -63,7 +65,8 @@ impl super::Server {
         self.may_subscribe(client, new)?;
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         // If the only one is refused, there is nothing to undo.
-        let before = if new.len() > 1 { client.subscriptions() } else { Vec::new() };
+        let undoable = if new.len() > 1 { new } else { &[] };
+        let before: Vec<_> = undoable.iter().filter_map(|new| client.replaced_by(new)).collect();
         batch.worked(new.len() * (SUBSCRIBED + client.subscription_count()));
         for (n, subscription) in new.iter().enumerate() {
             let mut subscription = subscription.clone();

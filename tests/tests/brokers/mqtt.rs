@@ -1,7 +1,7 @@
 //! What MQTT's libraries hide: flow control, repetitions, time limits, and the frames of a WebSocket.
 
 use hubbub_tests::brokers::{packet, text, Connect};
-use hubbub_tests::{Encoding, Hub};
+use hubbub_tests::{wait, Encoding, Hub};
 
 #[test]
 fn no_more_messages_are_in_flight_than_the_client_wants() {
@@ -100,6 +100,35 @@ fn deferred_messages_outlive_the_connection_and_the_scan() {
     writer.publish("live", "2", false);
     let mut live = std::iter::repeat_with(|| reader.take()).filter(|text| text.starts_with("live"));
     assert_eq!([live.next().unwrap(), live.next().unwrap()], ["live 1", "live 2"]);
+}
+
+#[test]
+fn one_client_subscribes_to_five_thousand_retained_topics() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let topics: Vec<_> = (0..5_000).map(|n| format!("home/{n}")).collect();
+    let mut writer = Connect::default().to(&hub);
+    writer
+        .socket
+        .send(topics.iter().flat_map(|topic| packet(0x31, &[&text(topic), b"\0on"])).collect::<Vec<u8>>());
+    writer.nothing_more();
+
+    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.to(&hub);
+    let filters: Vec<u8> = topics.iter().flat_map(|topic| [text(topic), vec![1]].concat()).collect();
+    reader.socket.send(packet(0x82, &[&[0, 1, 0], &filters]));
+    assert_eq!(reader.expect(0x90)[3..], [1; 5_000]);
+    writer.publish("home/0", "off", false);
+    for topic in &topics {
+        assert_eq!(reader.take(), format!("{topic} on"));
+    }
+    assert_eq!(reader.take(), "home/0 off");
+
+    let filters: Vec<u8> = topics[..1_000].iter().flat_map(|topic| text(topic)).collect();
+    reader.socket.send(packet(0xa2, &[&[0, 2, 0], &filters]));
+    assert_eq!(reader.expect(0xb0)[3..], [0; 1_000]);
+    writer.publish("home/999", "off", false);
+    writer.publish("home/1000", "off", false);
+    assert_eq!(reader.take(), "home/1000 off");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 #[test]
 fn a_hundred_thousand_wildcard_subscriptions_slow_nobody_down() {
-    let hub = Hub::start();
+    let hub = Hub::with(["--max-subscriptions", "1000"]);
     // 100 clients with 1,000 patterns: at most 1 KiB each.
     endure(&hub, SLACK + (100_000 << 10), |hub| {
         let mut clients: Vec<Client> = Vec::new();

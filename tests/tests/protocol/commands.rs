@@ -353,7 +353,7 @@ fn quiet_leaves_out_the_ok_lines_of_publishes() {
 
 #[test]
 fn too_many_subscriptions_services_and_headers_are_refused() {
-    let hub = Hub::start();
+    let hub = Hub::with(["--max-subscriptions", "1000"]);
     let mut client = hub.client(Encoding::Json);
     let channels: Vec<String> = (0..1000).map(|n| format!("c.{n}")).collect();
     client.ask_object(json!({"op": "subscribe", "channels": channels})).ok();

@@ -138,6 +138,18 @@ fn lists_are_counted_before_their_items_are_processed() {
 }
 
 #[test]
+fn one_command_names_fewer_channels_than_a_client_may_have() {
+    let hub = Hub::start();
+    let mut client = hub.client(Encoding::Json);
+    let names: Vec<_> = (0..=1_000).map(|n| format!("c.{n}")).collect();
+    let mut subscribe =
+        |names: &[String]| client.ask_object(serde_json::json!({"op": "subscribe", "channels": names}));
+    assert_eq!(subscribe(&names).code(), "too-many");
+    subscribe(&names[1..]).ok();
+    subscribe(&names[..1]).ok();
+}
+
+#[test]
 fn parsing_time_is_linear_in_the_request() {
     let hub = Hub::start();
     let mut other = hub.client(Encoding::Json);

@@ -54,11 +54,26 @@ pub struct Connection {
     reads_left: Option<u8>,
     /// The changes of a persistent session that are not submitted yet.
     changes: Vec<Change>,
+    /// The bytes that the index will charge for the subscriptions among them.
+    unsaved_bytes: usize,
+    /// The packet whose filters are being applied. No other is read meanwhile.
+    request: Option<Box<FilterRequest>>,
     /// Whether the unread packets have waited for a refresh of the index of sessions.
     has_awaited_index: bool,
     sends_long_units: bool,
     /// Whether it has sent `DISCONNECT`.
     has_left: bool,
+}
+
+/// A `SUBSCRIBE` or `UNSUBSCRIBE`. It may have thousands of filters, so it can take several batches.
+struct FilterRequest {
+    /// `SUBACK` or `UNSUBACK`.
+    answer: u8,
+    packet: u16,
+    /// The filters that are not applied yet.
+    filters: std::vec::IntoIter<Filter>,
+    /// The reason codes of the others.
+    codes: Vec<u8>,
 }
 
 enum Answer {
@@ -125,6 +140,8 @@ impl Connection {
             unanswered: BTreeSet::new(),
             reads_left: None,
             changes: Vec::new(),
+            unsaved_bytes: 0,
+            request: None,
             has_awaited_index: false,
             sends_long_units: false,
             has_left: false,
@@ -142,6 +159,12 @@ impl Connection {
     ) -> Result<bool, Failure> {
         let mut is_index_current = std::mem::take(&mut self.has_awaited_index);
         while !batch.is_long() && !self.has_left {
+            if let Some(request) = self.request.take() {
+                if self.apply_filters(request, server, batch) {
+                    return Ok(true);
+                }
+                continue;
+            }
             if self.client.pending_commands() >= MAX_OPEN_QUESTIONS {
                 return Ok(true);
             }
@@ -172,17 +195,13 @@ impl Connection {
                 continue;
             }
             self.flush(messages, server, batch)?;
-            let subscribes = matches!(packet, Packet::Subscribe(..));
-            self.run(packet, server, batch)?;
+            self.run(packet, batch)?;
             batch.ran_command();
-            if subscribes {
-                return Ok(true);
-            }
         }
         Ok(false)
     }
 
-    fn run(&mut self, packet: Packet<'_>, server: &Server, batch: &mut Batch) -> Result<(), Failure> {
+    fn run(&mut self, packet: Packet<'_>, batch: &mut Batch) -> Result<(), Failure> {
         let answer = match packet {
             Packet::Connect(_) | Packet::Publish(..) => {
                 return ensure(false, PROTOCOL_ERROR, "CONNECT may come only once")
@@ -202,34 +221,19 @@ impl Connection {
                 Answer::Ack(PUBREL, packet, SUCCESS)
             }
             Packet::Subscribe(packet, id, filters) => {
-                let subscribe = |(text, options): (&str, u8)| {
-                    self.subscribe(
-                        Filter {
-                            text: text.into(),
-                            options: options | self.options,
-                            id,
-                            number: 0,
-                            lacks_retained: false,
-                        },
-                        batch,
-                    )
-                };
-                let codes = filters.into_iter().map(subscribe).collect();
-                server.await_servers(&self.caller, batch);
-                if !self.scans.is_empty() {
-                    self.mqtt.retained.catch_up(&self.client);
-                }
-                Answer::Filters(SUBACK, packet, codes)
+                let common = self.options;
+                let filters =
+                    filters.into_iter().map(|(text, options)| Filter::new(text, options | common, id));
+                self.begin_request(SUBACK, packet, filters.collect());
+                return Ok(());
             }
             Packet::Unsubscribe(packet, filters) => {
-                self.scans.retain(|scan| !filters.contains(&&*scan.filter.text));
-                let codes = filters.iter().map(|text| {
-                    let number = self.session.unsubscribe(text, batch);
-                    number.inspect(|number| self.change(|| Change::Unsubscribe(*number)));
-                    number.map_or(NO_SUBSCRIPTION, |_| SUCCESS)
-                });
-                let codes: Box<[u8]> = codes.collect();
-                Answer::Filters(UNSUBACK, packet, if self.wire.is_v5 { codes } else { Box::default() })
+                self.begin_request(
+                    UNSUBACK,
+                    packet,
+                    filters.into_iter().map(|text| Filter::new(text, 0, 0)).collect(),
+                );
+                return Ok(());
             }
             Packet::Disconnect(code, expiry_s) => {
                 let state = &mut self.session.state.lock();
@@ -248,20 +252,56 @@ impl Connection {
         Ok(())
     }
 
+    fn begin_request(&mut self, answer: u8, packet: u16, filters: Vec<Filter>) {
+        self.request =
+            Some(Box::new(FilterRequest { answer, packet, filters: filters.into_iter(), codes: Vec::new() }));
+    }
+
+    /// Applies filters until the batch is long. Returns true if a `SUBACK` must be sent before the next packet is read.
+    fn apply_filters(&mut self, mut request: Box<FilterRequest>, server: &Server, batch: &mut Batch) -> bool {
+        let subscribes = request.answer == SUBACK;
+        while let Some(filter) = request.filters.next() {
+            let code = if subscribes {
+                self.subscribe(filter, batch)
+            } else {
+                self.unsubscribe(&filter.text, batch)
+            };
+            request.codes.extend((subscribes || self.wire.is_v5).then_some(code));
+            batch.ran_command();
+            if batch.is_long() && request.filters.len() > 0 {
+                self.request = Some(request);
+                return false;
+            }
+        }
+
+        if subscribes {
+            server.await_servers(&self.caller, batch);
+            if !self.scans.is_empty() {
+                self.mqtt.retained.catch_up(&self.client);
+            }
+        }
+        self.answers.push(Answer::Filters(request.answer, request.packet, request.codes.into()));
+        subscribes
+    }
+
+    /// Returns the reason code.
+    fn unsubscribe(&mut self, text: &str, batch: &mut Batch) -> u8 {
+        let Some(number) = self.session.unsubscribe(text, batch) else { return NO_SUBSCRIPTION };
+        self.scans.retain(|scan| scan.filter.number != number);
+        self.change(|| Change::Unsubscribe(number));
+        SUCCESS
+    }
+
     /// Returns the reason code.
     fn subscribe(&mut self, filter: Filter, batch: &mut Batch) -> u8 {
-        let admit = |new: &Filter| {
-            // The index does not have the earlier filters of this packet yet.
-            let unsaved = self.changes.iter().map(|change| match change {
-                Change::Subscribe(earlier) => filter_bytes(&earlier.filter),
-                _ => 0,
-            });
-            let bytes = || filter_bytes(&new.text) + unsaved.sum::<usize>();
-            self.session.fence.map_or(Ok(()), |_| self.mqtt.check_growth(self.client.tenant(), bytes()))
-        };
+        // The index does not have the earlier filters of this packet yet.
+        let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
+        let admit =
+            || self.session.fence.map_or(Ok(()), |_| self.mqtt.check_growth(self.client.tenant(), bytes));
         match self.session.subscribe(filter, admit, batch) {
             Ok(filter) => {
                 let qos = filter.qos();
+                self.unsaved_bytes = bytes;
                 self.change(|| Change::Subscribe((&filter).into()));
                 if filter.lacks_retained {
                     self.scans.retain(|scan| scan.filter.number != filter.number);
@@ -292,6 +332,11 @@ impl Connection {
 
     /// Submits the changes of the session. The answers wait until they are committed.
     fn save(&mut self, batch: &Batch) {
+        if self.request.is_some() && self.answers.is_empty() {
+            // Every server reads the whole session after each commit, so a packet's filters are saved together.
+            return;
+        }
+        self.unsaved_bytes = 0;
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
             let (changes, hold) = (std::mem::take(&mut self.changes), PendingCommand::new(&self.client));
             self.session
@@ -359,6 +404,7 @@ impl Connection {
     /// Whether there are retained or deferred messages to send, and room for them.
     fn may_scan(&self) -> bool {
         self.session.is_deferring.load(Ordering::Relaxed)
+            && self.request.is_none()
             && self.reads_left.is_none()
             && !self.session.is_backed_up()
             && (self.client.has_read_all() || !self.client.outbox.is_filling())
@@ -411,7 +457,7 @@ impl Protocol for Connection {
     }
 
     fn has_work(&self) -> bool {
-        self.reads_left.is_some() && !self.client.is_waiting()
+        self.request.is_some() || self.reads_left.is_some() && !self.client.is_waiting()
     }
 
     fn sends_long_units(&self) -> bool {

@@ -40,6 +40,11 @@ pub struct Parsed {
 }
 
 impl Filter {
+    /// Creates a filter that belongs to no session yet.
+    pub fn new(text: &str, options: u8, id: u32) -> Filter {
+        Filter { text: text.into(), options, id, number: 0, lacks_retained: false }
+    }
+
     /// Checks and translates it.
     pub fn parse(&self) -> Result<Parsed, Refusal> {
         let (group, levels) = self.split();

@@ -8,9 +8,10 @@ use crate::translate::is_printable;
 
 type Result<T> = std::result::Result<T, Failure>;
 
-/// Properties of one packet, and its filters. A guess, far more than the hub has use for.
+/// Properties of one packet. A guess, far more than the hub has use for.
 const MAX_PROPERTIES: usize = 256;
-const MAX_FILTERS: usize = 2_000;
+/// Filters of one packet: as many as a client may have by default.
+const MAX_FILTERS: usize = 10_000;
 
 /// What a client sends.
 #[derive(Debug, PartialEq)]
@@ -225,7 +226,7 @@ impl<'a> Reader<'a> {
     fn filters<T>(&mut self, one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut all = vec![one(self)?];
         while !self.rest.is_empty() {
-            ensure(all.len() < MAX_FILTERS, TOO_LARGE, "a packet may have at most 2000 filters")?;
+            ensure(all.len() < MAX_FILTERS, TOO_LARGE, "a packet may have at most 10000 filters")?;
             all.push(one(self)?);
         }
         Ok(all)

@@ -154,7 +154,7 @@ impl Session {
     pub fn subscribe(
         self: &Arc<Self>,
         mut filter: Filter,
-        admit: impl FnOnce(&Filter) -> Result<(), Refusal>,
+        admit: impl FnOnce() -> Result<(), Refusal>,
         batch: &mut Batch,
     ) -> Result<Filter, Refusal> {
         let (mut state, hub) = (self.state.lock(), &self.server.hub);
@@ -170,18 +170,20 @@ impl Session {
         drop(state);
 
         if known.is_none() {
-            admit(&filter)?;
+            admit()?;
         }
         if filter.lacks_retained {
             self.begin_scans();
         }
         self.route(&filter, batch)?;
         let filters = &mut self.state.lock().filters;
-        match filters.iter_mut().find(|known| known.number == filter.number) {
-            Some(known) => *known = filter.clone(),
-            None => {
-                filters.reserve_exact(1);
-                filters.push(filter.clone());
+        match filters.binary_search_by_key(&filter.number, |known| known.number) {
+            Ok(at) => filters[at] = filter.clone(),
+            Err(at) => {
+                if filters.is_empty() {
+                    filters.reserve_exact(1);
+                }
+                filters.insert(at, filter.clone());
             }
         }
         Ok(filter)
