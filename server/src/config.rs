@@ -347,6 +347,9 @@ impl Stage {
         // stays below 144 MiB.
         let max_line = self.take("max-line", own.max_line, bytes(128..=64 * MIB), show_bytes);
         let max_frame = self.take("max-frame", own.max_frame, bytes(128..=128 * MIB), show_bytes);
+        // An operator who has changed the limit of the other protocols expects it of MQTT too.
+        let default_packet = if max_frame == own.max_frame { own.max_packet } else { max_frame };
+        let max_packet = self.take("max-packet", default_packet, bytes(128..=128 * MIB), show_bytes);
         let max_queue = self.take("max-queue", own.max_queue, bytes(KIB..=4 * GIB), show_bytes);
         let show_s = |s: &u64| show_duration(&Duration::from_secs(*s));
         let stall_timeout_s = self.take("stall-timeout", own.stall_timeout_s, seconds(1..=3600), show_s);
@@ -396,6 +399,7 @@ impl Stage {
         Limits {
             max_line,
             max_frame,
+            max_packet,
             max_queue,
             stall_timeout_s,
             max_subscriptions,

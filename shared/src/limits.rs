@@ -144,6 +144,8 @@ pub struct Limits {
     pub max_line: usize,
     /// Bytes of one JSON line or frame. Protocol; over it: `too-large`, close.
     pub max_frame: usize,
+    /// Bytes of one MQTT packet. As much as a message may have, for device lists and camera images; over it: close.
+    pub max_packet: usize,
     /// Bytes queued to one client. Protocol; over it: `slow-consumer`, close.
     pub max_queue: usize,
     /// Seconds that a queue may wait without progress. Protocol; over it: `slow-consumer`, close.
@@ -197,6 +199,7 @@ impl Default for Limits {
         Limits {
             max_line: 64 << 10,
             max_frame: 1 << 20,
+            max_packet: 4 << 20,
             max_queue: 8 << 20,
             stall_timeout_s: 10,
             max_subscriptions: 10_000,

@@ -155,7 +155,7 @@ impl Peers {
     pub fn joined(&self, hub: &Hub, peer: &Arc<Peer>, batch: &mut Batch) {
         *peer.in_use.lock() = true;
         self.cut_off.lock().remove(&peer.member.id);
-        peer.outbox.set_max(MAX_LINK_QUEUE.max(2 * hub.limits.max_frame));
+        peer.outbox.set_max(MAX_LINK_QUEUE.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
         {
             let _own = self.told.lock();
             if !self.any.swap(true, Ordering::AcqRel) {

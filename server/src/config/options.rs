@@ -143,6 +143,9 @@ options! {
         "The longest text line from a client. A client that sends a longer one is disconnected. Large lines cost memory for each sender";
     "max-frame" "BYTES" ["1MiB"]
         "The longest JSON line or frame from a client. A client that sends a longer one is disconnected";
+    "max-packet" "BYTES" ["4MiB"]
+        "The longest MQTT packet from a client. A client that sends a longer one is disconnected. If max-frame is \
+         changed, that is the default";
     "max-queue" "BYTES" ["8MiB"]
         "The most bytes queued for one client. Beyond that, it is closed as a slow consumer. When \
          memory is short, it is less";

@@ -148,6 +148,7 @@ fn every_option_reports_errors_from_each_source() {
         ("max-clients", "-1"),
         ("max-line", "1"),
         ("max-frame", "1GiB"),
+        ("max-packet", "1GiB"),
         ("max-queue", "8 parsecs"),
         ("stall-timeout", "10"),
         ("idle-timeout", "0s"),

@@ -1,7 +1,7 @@
 //! What MQTT's libraries hide: flow control, repetitions, time limits, and the frames of a WebSocket.
 
 use hubbub_tests::brokers::{packet, text, Connect};
-use hubbub_tests::{wait, Encoding, Hub};
+use hubbub_tests::{noise, wait, Encoding, Hub};
 
 #[test]
 fn no_more_messages_are_in_flight_than_the_client_wants() {
@@ -129,6 +129,32 @@ fn one_client_subscribes_to_five_thousand_retained_topics() {
     writer.publish("home/999", "off", false);
     writer.publish("home/1000", "off", false);
     assert_eq!(reader.take(), "home/1000 off");
+}
+
+#[test]
+fn a_device_list_and_a_camera_image_fit_by_default() {
+    let hub = Hub::start();
+    let devices = r#"{"ieee_address":"0x00158d0001","type":"Router"},"#.repeat(45_000).into_bytes();
+    for (topic, payload) in [("devices", devices), ("camera", noise(1, 3_000_000))] {
+        let [mut writer, mut live, mut late] = [(); 3].map(|()| Connect::default().to(&hub));
+        let body = [&text(topic)[..], &[0], &payload].concat();
+        live.subscribe(topic, 0);
+        writer.socket.send(packet(0x33, &[&text(topic), &[0, 1, 0], &payload]));
+        assert!(live.expect(0x30) == body, "{topic}");
+        assert_eq!(writer.puback(), 0);
+        late.subscribe(topic, 0);
+        assert!(late.expect(0x31) == body, "{topic}");
+    }
+}
+
+#[test]
+fn the_packet_limit_follows_a_changed_frame_limit() {
+    for option in ["--max-frame", "--max-packet"] {
+        let hub = Hub::with([option, "1KiB"]);
+        let mut client = Connect::default().to(&hub);
+        client.start_publish("a", &"x".repeat(1_024), false);
+        assert_eq!(client.expect(0xe0)[0], 0x95, "{option}");
+    }
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Connecting {
         )?;
         self.wire.is_v5 = read::is_v5(bytes);
         let mut caller = Caller::new(client.clone());
-        let max = (server.limits_of(&caller).max_frame + MAX_WILL).min(server.hub.limits.max_frame);
+        let max = (server.limits_of(&caller).max_frame + MAX_WILL).min(server.hub.limits.max_packet);
         let read = read::read(bytes, self.wire.is_v5, max)?;
         let Some((Packet::Connect(connect), length)) = read else { return Ok(0) };
         if let Some(opening) = &self.opening {
@@ -136,7 +136,7 @@ impl Connecting {
     fn accept(&mut self, connect: &Connect<'_>, opened: Opened, batch: &mut Batch) {
         let (client, wire) = (&self.client, self.wire);
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_ALIASES];
-        properties.extend(long_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_frame as u32));
+        properties.extend(long_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_packet as u32));
         properties
             .extend(self.assigned_id(connect).iter().flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)));
         if self.wanted_expiry_s(connect) > MAX_SESSION_EXPIRY_S {

@@ -168,7 +168,7 @@ impl Connection {
             if self.client.pending_commands() >= MAX_OPEN_QUESTIONS {
                 return Ok(true);
             }
-            let Some((packet, length)) = read::read(unread, self.wire.is_v5, server.hub.limits.max_frame)?
+            let Some((packet, length)) = read::read(unread, self.wire.is_v5, server.hub.limits.max_packet)?
             else {
                 break;
             };
