@@ -1,8 +1,10 @@
 //! One script runs against the hub and against the broker that it stands in for, and must print the same.
 
 use crate::PORTS;
+use hubbub_tests::brokers::{packet, text, Mqtt};
 use hubbub_tests::others::{program, python};
-use hubbub_tests::{port, wait, Hub, Program};
+use hubbub_tests::{port, wait, Hub, Program, Socket};
+use rustix::process::Signal;
 use std::net::TcpStream;
 
 fn compare(protocol: &str, broker: &str, args: &[&str]) {
@@ -25,6 +27,41 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
 #[test]
 fn paho_sees_the_same_as_with_mosquitto() {
     compare("mqtt", "mosquitto", &[]);
+}
+
+#[test]
+fn the_documented_bridge_moves_all_retained_messages() {
+    const COUNT: usize = 3_000;
+    let (hub, addr, dir) = (Hub::start(), port::reserve(), tempfile::tempdir().unwrap());
+    let start = |more: &str| {
+        let (mut broker, path) = (program("mosquitto")?, dir.path().join("conf"));
+        let own = format!(
+            "user root\nallow_anonymous true\nlog_dest none\npersistence true\npersistence_location {}/\nlistener {} {}\n",
+            dir.path().display(), addr.port(), addr.ip()
+        );
+        std::fs::write(&path, own + more).unwrap();
+        broker.arg("-c").arg(path);
+        Some(Program::start(broker))
+    };
+    let Some(old) = start("") else { return };
+    wait::until("the broker", || TcpStream::connect(addr).ok());
+    let mut writer = Mqtt { socket: Socket::connect(addr), was_there: false, code: 0 };
+    writer.socket.send(packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]));
+    writer.expect(0x20);
+    let publish = |n| packet(0x33, &[&text(&format!("r/{n}")), &(1 + n as u16).to_be_bytes(), b"x"]);
+    writer.socket.send((0..COUNT).flat_map(publish).collect::<Vec<u8>>());
+    assert!((0..COUNT).all(|_| writer.puback() == 0));
+    old.process().signal(Signal::TERM);
+    old.finish().ok();
+
+    let paragraphs = include_str!("../../../docs/mqtt.md").split("\n\n");
+    let recipe = paragraphs.filter(|text| text.contains("    connection ")).collect::<String>();
+    let recipe = recipe.replace("    ", "").replace("127.0.0.1:7411", &hub.addr().to_string());
+    let _bridge = start(&(recipe.replace("TOKEN", &hub.token()) + "\n"));
+    let mut operator = hub.operator();
+    wait::until("all retained messages", || {
+        (operator.ask("retained r.*").json()["retained"].as_array()?.len() == COUNT).then_some(())
+    });
 }
 
 #[test]
