@@ -26,7 +26,7 @@ console.log("wrong password", await code(connect("nobody", `mqtts://localhost:${
 const will = { topic: "team/will", payload: "gone", qos: 1 };
 const [sensor] = await connect("sensor", `wss://localhost:${first}/mqtt`, { will });
 let [app, wasThere] = await connect("app", `mqtts://localhost:${first}`);
-console.log("closed", await code(app.subscribeAsync("#")), await code(sensor.publishAsync("secret", "x", { qos: 1 })));
+console.log("closed", await code(app.subscribeAsync("secret/#")), await code(sensor.publishAsync("secret", "x", { qos: 1 })));
 await sensor.publishAsync("team/state", "on", { qos: 1, retain: true });
 await app.subscribeAsync("team/+", { qos: 2 });
 await show();

@@ -41,7 +41,7 @@ def show():
 
 print("wrong password", connect("nobody", first, "wrong")[1])
 (sensor, _), (app, _) = connect("sensor", first, transport="websockets"), connect("app", first)
-print("closed", answer(app.subscribe("#")), answer(sensor.publish("secret", "x", 1)))
+print("closed", answer(app.subscribe("secret/#")), answer(sensor.publish("secret", "x", 1)))
 answer(sensor.publish("team/state", "on", 1, True))
 answer(app.subscribe("team/+", 2))
 show()

@@ -187,6 +187,11 @@ pub trait Handler: Send + Sync {
         batch: &mut Batch,
     ) -> Take;
 
+    /// Returns the filter that the channel of a run must pass before the handler sees it.
+    fn filter(&self) -> Option<&dyn ChannelFilter> {
+        None
+    }
+
     /// Whether a group may choose it for the next message.
     fn wants_more(&self) -> bool {
         true
@@ -204,6 +209,12 @@ pub trait Handler: Send + Sync {
     fn rewrite_head(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
         0
     }
+}
+
+/// Restricts a wildcard subscription to the channels that its client may read. It runs under the channel's lock.
+pub trait ChannelFilter {
+    /// Returns whether the subscription gets the messages of a channel.
+    fn passes(&self, channel: &str, batch: &mut Batch) -> bool;
 }
 
 /// What a [`Handler`] has decided.

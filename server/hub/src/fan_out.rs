@@ -290,6 +290,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
         if let Some(handler) = &member.handler {
             let publisher = self.publisher.client.map(|publisher| publisher.key);
             self.batch.worked(PASSED_OVER);
+            if handler.filter().is_some_and(|filter| !filter.passes(head.0.channel, self.batch)) {
+                return false;
+            }
             if let Some(is_queued) = self.deliver_templates(client, &**handler, range.clone(), is_alone) {
                 return is_queued;
             }

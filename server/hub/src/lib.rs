@@ -43,7 +43,7 @@ pub mod time;
 pub use batch::{Batch, Dirty, MAX_WORK, NANOSECONDS_A_UNIT};
 pub use channel::{Channel, Retention, Unsaved};
 pub use channel_manager::{is_servers_own, ChannelManager, Restored, Source};
-pub use client::{Client, Handler, Login, Owner, Subscription, Take, Terms};
+pub use client::{ChannelFilter, Client, Handler, Login, Owner, Subscription, Take, Terms};
 pub use client_manager::{new_name, ClientManager, UNNAMED};
 pub use clock::ClockMonitor;
 pub use counters::{Counters, Traffic};

@@ -6,6 +6,7 @@ mod cache;
 mod names;
 pub mod operator;
 mod principals;
+mod read_filter;
 pub mod records;
 pub mod rules;
 mod secrets;
@@ -13,6 +14,7 @@ pub mod throttle;
 mod view;
 
 pub use cache::{AclCache, TokenUsage};
+pub use read_filter::{ReadFilter, AUTHORIZATION};
 pub use secrets::{digest, hash_password, matches_password, name_token, new_token, unguessable};
 pub use view::View;
 
@@ -188,6 +190,15 @@ impl Access {
         }
         Subject::new(kind, name)
             .is_ok_and(|subject| self.decide(&self.records(), login, right, &subject).is_ok())
+    }
+
+    /// Returns whether a caller may be able to read some channel of a pattern. Each channel must still be authorized.
+    pub fn may_read_part(&self, login: Option<&Login>, pattern: &str) -> bool {
+        let Ok(subject) = Subject::new(Kind::Channel, pattern) else { return false };
+        let known = self.records();
+        known.token_of(login).is_none_or(|can| rules::grants_part(can.iter(), Right::Read, &subject))
+            && (known.has_admins_account(login)
+                || rules::grants_part(self.rules_of(&known, login), Right::Read, &subject))
     }
 
     /// The rule by which a caller may do something, or the one by which it may not.

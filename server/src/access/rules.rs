@@ -59,6 +59,14 @@ pub fn decide<'a>(
     Err(None)
 }
 
+/// Returns whether a rule grants a part of a subject before another one denies all of it.
+pub fn grants_part<'a>(rules: impl Iterator<Item = &'a Rule>, right: Right, subject: &Subject) -> bool {
+    rules
+        .filter(|rule| rule.subject.kind == subject.kind && rule.subject.overlaps(subject))
+        .find(|rule| rule.access.gives(right) || rule.subject.covers(subject))
+        .is_some_and(|rule| rule.access.gives(right))
+}
+
 /// The widest part of a subject that is allowed, to suggest it in place of the whole.
 pub fn widest<'a>(
     rules: impl Iterator<Item = &'a Rule> + Clone,
@@ -170,6 +178,9 @@ mod tests {
                 decide(rules.iter(), Right::Read, &Subject::new(Kind::Channel, text).expect(text)).is_ok()
             };
             prop_assert!(!pattern.matches(&channel) || !may(&wanted) || may(&channel));
+            // A pattern with a readable channel is not refused to those who take a subset.
+            let subject = Subject::new(Kind::Channel, &wanted).expect("a pattern");
+            prop_assert!(!pattern.matches(&channel) || !may(&channel) || grants_part(rules.iter(), Right::Read, &subject));
         }
     }
 }

@@ -45,11 +45,15 @@ pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
 }
 
 impl super::Server {
-    /// Whether a client may read all of these.
+    /// Checks that a client may read all of these. For a subscription with an ACL filter, a part of its pattern is enough.
     pub fn may_subscribe(&self, client: &Client, new: &[Subscription]) -> Result<()> {
         let login = client.login();
         new.iter().try_for_each(|subscription| {
             let pattern = subscription.pattern.as_str();
+            let is_filtered = subscription.handler.as_ref().is_some_and(|handler| handler.filter().is_some());
+            if is_filtered && self.access.may_read_part(login.as_deref(), pattern) {
+                return Ok(());
+            }
             self.access.may(login.as_deref(), Some(client), Right::Read, Kind::Channel, pattern)?;
             match (&subscription.group, subscription.terms) {
                 (Some(group), Some(_)) => {

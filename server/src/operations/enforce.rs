@@ -2,14 +2,12 @@
 //! whenever rights have changed.
 
 use super::context::{default_name, Caller, Server};
+use crate::access::AUTHORIZATION;
 use hubbub_hub::{Batch, Client, Farewell, UNNAMED};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::Out;
 use hubbub_shared::names::{ClientName, Pattern};
 use std::sync::Arc;
-
-/// The cost of one authorization, in the batch's unit of work. A guess at two microseconds.
-const AUTHORIZATION: usize = 512;
 
 impl Server {
     /// Re-authorizes a client's subscriptions, and ends those that are denied now.

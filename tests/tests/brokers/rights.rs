@@ -42,7 +42,7 @@ fn mqtt_clients_read_and_write_only_what_they_may() {
     assert_eq!(Connect { will: Some(("secret", 0)), ..ann }.to(&hub).code, REFUSED);
     assert_eq!(client.publish("secret", "x", true), REFUSED);
     root.subscribe("secret", 0);
-    for filter in ["secret", "#", "+/a", "$share/g/secret", "$sys/#"] {
+    for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/+/a", "$sys/#"] {
         assert_eq!(client.subscribe(filter, 0), REFUSED, "{filter}");
     }
     // `team` itself is not among hers, neither retained nor live.
@@ -90,8 +90,72 @@ fn nats_clients_read_and_write_only_what_they_may() {
     admin.ask("allow ann %24SRV.> read-write").ok();
     assert!(!client.say("PUB $SRV.PING team.in 0||SUB $SRV.PING 2|SUB team.add q 3").contains("fibonacci"));
     assert_eq!(admin.ask("request team.add 1").code(), "no-such-service");
-    admin.ask("deny ann team.b").ok();
-    assert_eq!(client.lines(1), refused("Subscription", "team.*"));
+    admin.ask("deny ann team.*").ok();
+    assert_eq!(client.lines(2), ["team.*", "team.add"].map(|name| refused("Subscription", name)).join("|"));
     admin.ask("account delete ann").ok();
     assert_eq!(client.lines(1), "-ERR 'Authorization Violation'");
+}
+
+#[test]
+fn a_wildcard_delivers_the_permitted_subset_and_follows_the_rules() {
+    let (hub, mut admin) = team();
+    let ann = Connect { token: &token(&mut admin, "ann"), ..Connect::default() };
+    let mut root = Connect { token: &hub.token(), ..ann }.to(&hub);
+    root.publish("secret/a", "retained", true);
+    root.publish("team/a", "retained", true);
+    let mut clients = [(0, 0), (1, 0), (1, 255)].map(|(qos, expiry_s)| {
+        let mut client = Connect { expiry_s, ..ann }.to(&hub);
+        assert_eq!((client.subscribe("#", qos), &*client.take()), (qos, "team/a retained"));
+        client
+    });
+    // Two of them, so that they share the encoding of a very large message.
+    let mut nats = [(); 2].map(|()| Nats::to(&hub, ann.token));
+    assert_eq!(nats.each_mut().map(|client| client.say("SUB > 1")), [""; 2]);
+
+    for (rule, topics) in [
+        ("ping", &["team/a", "team/b"][..]),
+        ("deny ann team.a", &["team/b"]),
+        ("allow ann secret.a read", &["secret/a", "team/b"]),
+        ("allow ann > read", &["secret/a", "secret/b", "team/b"]),
+        ("allow ann team.a read", &["secret/a", "secret/b", "team/a", "team/b"]),
+        ("deny ann secret.b", &["secret/a", "team/a", "team/b"]),
+    ] {
+        admin.ask(rule).ok();
+        let payload = "x".repeat(40_000);
+        for topic in ["secret/a", "secret/b", "team/a", "team/b"] {
+            root.publish(topic, &payload, false);
+        }
+        for client in &mut clients {
+            let received: Vec<_> =
+                topics.iter().map(|_| client.take().replace(&format!(" {payload}"), "")).collect();
+            assert_eq!(received, topics, "{rule}");
+            client.nothing_more();
+        }
+        for client in &mut nats {
+            let lines = client.say("PONG");
+            let subjects = lines.split('|').filter_map(|line| line.strip_prefix("MSG ")?.split(' ').next());
+            assert_eq!(subjects.map(|it| it.replace('.', "/")).collect::<Vec<_>>(), topics, "{rule}");
+        }
+    }
+}
+
+#[test]
+fn the_wildcard_of_an_absent_session_queues_only_what_its_token_may_read() {
+    let hub = Hub::with(["--keep", "*.kept=1d"]);
+    let mut admin = hub.operator();
+    admin.ask("account add root role=admin").ok();
+    let narrow = token(&mut admin, "root can=read=team.>");
+    let app = Connect { id: "app", expiry_s: 255, token: &narrow, ..Connect::default() };
+    let mut client = app.to(&hub);
+    assert_eq!(client.subscribe("+/#", 1), 1);
+    client.leave();
+
+    let mut root = Connect { token: &hub.token(), ..Connect::default() }.to(&hub);
+    assert_eq!(root.publish("secret/a", "x", false), 0x10, "nobody has queued it");
+    for topic in ["secret", "secret/kept", "team/kept", "team/a"] {
+        root.publish(topic, "x", false);
+    }
+    let mut client = app.to(&hub);
+    assert_eq!([client.take(), client.take()], ["team/kept x", "team/a x"]);
+    client.nothing_more();
 }

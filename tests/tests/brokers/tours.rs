@@ -108,7 +108,7 @@ fn the_tools_of_mosquitto() {
     let Some(wrong) = run(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else { return };
     let done = |cluster: &Cluster, at, line| run(cluster, at, line).unwrap().finish();
     assert!(wrong.finish().stderr.contains("not authorised"));
-    assert!(done(cluster, 0, "mosquitto_sub -t #").stderr.contains("denied"));
+    assert!(done(cluster, 0, "mosquitto_sub -t secret/#").stderr.contains("denied"));
     done(cluster, 0, "mosquitto_pub -t team/state -m on -r -q 1").ok();
 
     let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p --will-topic team/will --will-payload gone";

@@ -13,8 +13,9 @@ use super::packet::PUBREL;
 use super::queue::{Acked, Entry, EntryId, Queue};
 use super::record::{Key, Will};
 use super::write::Wire;
+use crate::access::ReadFilter;
 use crate::operations::{Caller, Server};
-use hubbub_hub::{memory, Batch, Client, Handler, Item, Login, Subscription, Take};
+use hubbub_hub::{memory, Batch, ChannelFilter, Client, Handler, Item, Login, Subscription, Take};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead, is_hubs_own};
@@ -201,26 +202,30 @@ impl Session {
     }
 
     fn route(self: &Arc<Self>, filter: &Filter, batch: &mut Batch) -> Result<(), Refusal> {
-        let parsed = filter.parse()?;
+        let Parsed { group, pattern, parent } = filter.parse()?;
         let takes_all = self.state.lock().link.as_ref().is_some_and(|link| link.max_packet == usize::MAX);
-        let route = Route {
-            session: self.clone(),
-            filter: filter.clone(),
-            is_shared: filter.qos() == 0 && takes_all,
-            is_indexed: self.fence.is_some() && parsed.group.is_none(),
+        let to = |pattern| {
+            let route = Route {
+                session: self.clone(),
+                filter: filter.clone(),
+                acl: ReadFilter::new(&self.server.access, &self.client, &pattern, group.is_some()),
+                is_shared: filter.qos() == 0 && takes_all,
+                is_indexed: self.fence.is_some() && group.is_none(),
+            };
+            Subscription {
+                group: group.clone(),
+                number: filter.number,
+                handler: Some(Arc::new(route)),
+                ..Subscription::to(pattern)
+            }
         };
-        let Parsed { group, pattern, parent } = parsed;
-        let first = Subscription {
-            group,
-            number: filter.number,
-            handler: Some(Arc::new(route)),
-            ..Subscription::to(pattern)
-        };
-        // A rule for `a.>` is enough for `a/#`.
+
+        // A rule for `a.>` or for `a` is enough for `a/#`.
         let may =
             |new: &Subscription| self.server.may_subscribe(&self.client, std::slice::from_ref(new)).is_ok();
-        let second = parent.map(|pattern| Subscription { pattern, ..first.clone() }).filter(may);
-        self.server.subscribe(&self.client, &[first].into_iter().chain(second).collect::<Vec<_>>(), batch)
+        let parent = parent.map(to).filter(may);
+        let own = Some(to(pattern)).filter(|own| parent.is_none() || group.is_some() || may(own));
+        self.server.subscribe(&self.client, &own.into_iter().chain(parent).collect::<Vec<_>>(), batch)
     }
 
     /// Ends a subscription, and returns its number.
@@ -528,6 +533,7 @@ impl Session {
 struct Route {
     session: Arc<Session>,
     filter: Filter,
+    acl: Option<ReadFilter>,
     /// Whether the client gets the same bytes as others, and the session has nothing to do.
     is_shared: bool,
     /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
@@ -560,5 +566,9 @@ impl Handler for Route {
             }
         }
         Take::Queued
+    }
+
+    fn filter(&self) -> Option<&dyn ChannelFilter> {
+        Some(self.acl.as_ref()?)
     }
 }

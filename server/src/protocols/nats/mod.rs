@@ -11,6 +11,7 @@ mod write;
 pub use info::Nats;
 pub use subscription::FORMAT;
 
+use crate::access::ReadFilter;
 use crate::net::connection::{Input, Protocol, LONG_UNIT};
 use crate::net::listener::Start;
 use crate::operations::{short_text, Caller, Check, Ongoing, Run, Server};
@@ -234,6 +235,7 @@ impl Connection {
             numeric: sid.parse().ok().filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
             number: self.last_number,
             pattern: pattern.clone(),
+            acl: ReadFilter::new(&server.access, &self.client, &pattern, group.is_some()),
             may_be_endpoint: group.is_some() && !pattern.is_wild(),
             takes_headers: self.options.headers,
             count: AtomicU64::new(0),

@@ -2,9 +2,10 @@
 
 use super::services::{Waiting, RESPOND};
 use super::write::{bare_payload, push_around, push_closing, push_error, push_message, push_own, violation};
+use crate::access::ReadFilter;
 use crate::translate::SUBJECTS;
 use hubbub_hub::format::Verbatim;
-use hubbub_hub::{Batch, Client, Format, Handler, Take};
+use hubbub_hub::{Batch, ChannelFilter, Client, Format, Handler, Take};
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::reply::Reply;
@@ -55,6 +56,8 @@ pub struct Sub {
     pub number: u64,
     /// What it is subscribed to.
     pub pattern: Pattern,
+    /// Leaves out the channels of the pattern that the client may not read.
+    pub acl: Option<ReadFilter>,
     /// Whether it is in a queue group and has no wildcards, like the endpoint of a service.
     pub may_be_endpoint: bool,
     /// Whether the client knows headers.
@@ -111,6 +114,10 @@ impl Handler for Sub {
         out.extend_from_slice(&template[..=before]);
         out.extend_from_slice(self.sid.as_bytes());
         after
+    }
+
+    fn filter(&self) -> Option<&dyn ChannelFilter> {
+        Some(self.acl.as_ref()?)
     }
 
     fn wants_more(&self) -> bool {

@@ -85,7 +85,7 @@ impl CommitHook for Mqtt {
             if !is_live_only(run.channel) {
                 unindexed.overlay(run.channel, &mut targets);
             }
-            targets.retain(|target| self.may_receive(target) && !self.is_own(run, target));
+            targets.retain(|target| self.may_receive(target, run.channel) && !self.is_own(run, target));
             if !targets.is_empty() {
                 writes.push(Write::Enqueue(Run::new(run.channel, &messages(run), targets, None)));
             }
@@ -127,7 +127,7 @@ impl Mqtt {
         batch.worked(STORED / 4 * matching.len());
 
         let (mut targets, mut groups) = (Vec::new(), HashMap::<Arc<str>, Option<Target>>::new());
-        for target in matching.into_iter().filter(|target| self.may_receive(target)) {
+        for target in matching.into_iter().filter(|target| self.may_receive(target, channel)) {
             let (route, session) = (target.route(), &target.session);
             let Some((name, proxy)) = route.group.as_ref().zip(session.proxy.as_ref()) else {
                 targets.extend(plain.then_some(target));
@@ -162,12 +162,11 @@ impl Mqtt {
         !self.select_accepted(channel, false, batch).is_empty()
     }
 
-    fn may_receive(&self, target: &Target) -> bool {
-        self.server.access.may_see(
-            Some(&target.session.login),
-            Kind::Channel,
-            target.route().pattern.as_str(),
-        )
+    /// Returns whether a target may read a channel. The member of a group must be able to read its whole pattern.
+    fn may_receive(&self, target: &Target, channel: &str) -> bool {
+        let route = target.route();
+        let subject = if route.group.is_some() { route.pattern.as_str() } else { channel };
+        self.server.access.may_see(Some(&target.session.login), Kind::Channel, subject)
     }
 
     /// Returns whether a target has published a run, and does not want its own messages.
