@@ -158,6 +158,25 @@ fn the_packet_limit_follows_a_changed_frame_limit() {
 }
 
 #[test]
+fn one_share_name_with_different_filters_is_different_groups() {
+    let hub = Hub::start();
+    let [mut one, mut other, mut levels, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"].map(|filter| {
+        let mut member = Connect::default().to(&hub);
+        assert_eq!(member.subscribe(&format!("$share/g/{filter}"), 1), 1);
+        member
+    });
+    let mut writer = Connect::default().to(&hub);
+    assert_eq!(["1", "2"].map(|n| writer.publish("s/1/t", n, false)), [0; 2]);
+
+    let mut shared = [one.take(), other.take()];
+    shared.sort();
+    for received in [shared, [levels.take(), levels.take()], [exact.take(), exact.take()]] {
+        assert_eq!(received, ["s/1/t 1", "s/1/t 2"]);
+    }
+    one.nothing_more();
+}
+
+#[test]
 fn acknowledgements_keep_their_order_while_a_kept_channel_waits_for_the_disk() {
     let hub = Hub::with(["--keep", "kept=1d"]);
     let mut writer = Connect::default().to(&hub);

@@ -60,7 +60,10 @@ impl Filter {
         }
         let pattern = TOPICS.pattern(levels)?;
         let parent = pattern.as_str().strip_suffix(".>").map(Pattern::parse).transpose()?;
-        Ok(Parsed { group: group.map(translate::group), pattern, parent })
+        // A shared subscription is a name and a filter (MQTT 5.0, section 4.8.2), but the hub merges groups of one name whose
+        // patterns overlap. Filters without wildcards cannot overlap, so they keep the name that other protocols use.
+        let group = group.map(|name| translate::group(if pattern.is_wild() { &self.text } else { name }));
+        Ok(Parsed { group, pattern, parent })
     }
 
     /// Returns whether a channel is left out although the patterns match it: a leading wildcard does not cover topics that
