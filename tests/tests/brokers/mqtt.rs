@@ -177,6 +177,23 @@ fn one_share_name_with_different_filters_is_different_groups() {
 }
 
 #[test]
+fn a_client_of_mqtt_31_resumes_an_exchange_with_qos_2() {
+    let hub = Hub::start();
+    let connect = || {
+        let mut socket = hub.socket();
+        socket.send(packet(0x10, &[&text("MQIsdp"), &[3, 0, 0, 0], &text("old")]));
+        assert_eq!(socket.bytes(4), [0x20, 2, 0, 0]);
+        socket
+    };
+    let mut first = connect();
+    first.send(packet(0x34, &[&text("a"), &[0, 1], b"x"]));
+    assert_eq!(first.bytes(4), [0x50, 2, 0, 1]);
+    let mut second = connect();
+    second.send([0x6a, 2, 0, 1]);
+    assert_eq!(second.bytes(4), [0x70, 2, 0, 1]);
+}
+
+#[test]
 fn acknowledgements_keep_their_order_while_a_kept_channel_waits_for_the_disk() {
     let hub = Hub::with(["--keep", "kept=1d"]);
     let mut writer = Connect::default().to(&hub);

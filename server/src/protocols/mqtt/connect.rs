@@ -4,7 +4,7 @@ use super::connection::{self, Connection, MAX_ALIASES};
 use super::message::{self, format};
 use super::packet::property::*;
 use super::packet::{ensure, reason, Failure, CONNACK, CONNECT};
-use super::read::{self, check_topic, Connect, Message, Packet};
+use super::read::{self, check_topic, Connect, Message, Packet, Version};
 use super::record::{Key, Will};
 use super::session::Link;
 use super::sessions::{Mqtt, Opened, Request};
@@ -64,10 +64,11 @@ impl Connecting {
             reason::PROTOCOL_ERROR,
             "the first packet must be CONNECT",
         )?;
-        self.wire.is_v5 = read::is_v5(bytes);
+        let version = Version::of(bytes);
+        self.wire.is_v5 = version == Version::V5;
         let mut caller = Caller::new(client.clone());
         let max = (server.limits_of(&caller).max_frame + MAX_WILL).min(server.hub.limits.max_packet);
-        let read = read::read(bytes, self.wire.is_v5, max)?;
+        let read = read::read(bytes, version, max)?;
         let Some((Packet::Connect(connect), length)) = read else { return Ok(0) };
         if let Some(opening) = &self.opening {
             let Some(opened) = opening.task.take() else { return Ok(0) };
@@ -142,7 +143,8 @@ impl Connecting {
         if self.wanted_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
             properties.extend(long_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
-        let head = [u8::from(opened.is_resumed), reason::SUCCESS];
+        // The flag is reserved in MQTT 3.1.
+        let head = [u8::from(opened.is_resumed && connect.version != Version::V31), reason::SUCCESS];
         batch.write(client, 0, |out| {
             wire.push(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))
         });

@@ -8,7 +8,7 @@ use super::filter::{Filter, KEEPS_RETAIN, NO_LOCAL};
 use super::index::filter_bytes;
 use super::packet::reason::*;
 use super::packet::*;
-use super::read::{self, Connect, Packet};
+use super::read::{self, Connect, Packet, Version};
 use super::scan::Scan;
 use super::session::Session;
 use super::sessions::Mqtt;
@@ -39,6 +39,7 @@ pub struct Connection {
     caller: Caller,
     session: Arc<Session>,
     wire: Wire,
+    version: Version,
     /// Options that all its subscriptions have.
     options: u8,
     keep_alive_s: u16,
@@ -130,6 +131,7 @@ impl Connection {
             caller: Caller::new(client.clone()),
             session,
             wire,
+            version: connect.version,
             options: if connect.is_bridge { NO_LOCAL | KEEPS_RETAIN } else { 0 },
             keep_alive_s: connect.keep_alive_s,
             last_sign: now,
@@ -168,7 +170,7 @@ impl Connection {
             if self.client.pending_commands() >= MAX_OPEN_QUESTIONS {
                 return Ok(true);
             }
-            let Some((packet, length)) = read::read(unread, self.wire.is_v5, server.hub.limits.max_packet)?
+            let Some((packet, length)) = read::read(unread, self.version, server.hub.limits.max_packet)?
             else {
                 break;
             };

@@ -13,6 +13,9 @@ const MAX_PROPERTIES: usize = 256;
 /// Filters of one packet: as many as a client may have by default.
 const MAX_FILTERS: usize = 10_000;
 
+/// The flag of a packet that is sent again.
+const DUP: u8 = 0x08;
+
 /// What a client sends.
 #[derive(Debug, PartialEq)]
 pub enum Packet<'a> {
@@ -35,6 +38,8 @@ pub enum Packet<'a> {
 /// A client's first packet.
 #[derive(Debug, PartialEq)]
 pub struct Connect<'a> {
+    /// The version of this and all later packets.
+    pub version: Version,
     /// Whether it is a bridge of mosquitto, which wants no echo, and the retain flag as it was published.
     pub is_bridge: bool,
     /// Whether an earlier session is discarded.
@@ -97,20 +102,34 @@ impl Properties<'_> {
     }
 }
 
-/// Whether these bytes begin with a `CONNECT` of version 5.
-pub fn is_v5(bytes: &[u8]) -> bool {
-    let mut reader = Reader { rest: bytes.get(1..).unwrap_or_default(), is_v5: false };
-    reader.varint().is_ok() && reader.bytes().is_ok() && reader.byte() == Ok(5)
+/// A version of the protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Version {
+    V31,
+    V311,
+    V5,
+}
+
+impl Version {
+    /// Returns the version of the `CONNECT` that these bytes begin with, and 3.1.1 if they do not show one.
+    pub fn of(bytes: &[u8]) -> Version {
+        let mut reader = Reader { rest: bytes.get(1..).unwrap_or_default(), version: Version::V311 };
+        match reader.varint().and_then(|_| reader.bytes()).and_then(|_| reader.byte()) {
+            Ok(3 | 0x83) => Version::V31,
+            Ok(5) => Version::V5,
+            _ => Version::V311,
+        }
+    }
 }
 
 /// Reads the first packet, and returns it with its length; `None` if it is not complete.
 #[inline]
-pub fn read(bytes: &[u8], is_v5: bool, max: usize) -> Result<Option<(Packet<'_>, usize)>> {
+pub fn read(bytes: &[u8], version: Version, max: usize) -> Result<Option<(Packet<'_>, usize)>> {
     let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
     if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
         return Ok(None);
     }
-    let mut reader = Reader { rest, is_v5 };
+    let mut reader = Reader { rest, version };
     let length = reader.varint()? as usize;
     let total = bytes.len() - reader.rest.len() + length;
     if total > max {
@@ -132,10 +151,15 @@ pub fn check_topic(topic: &str) -> Result<()> {
 
 struct Reader<'a> {
     rest: &'a [u8],
-    is_v5: bool,
+    version: Version,
 }
 
 impl<'a> Reader<'a> {
+    #[inline]
+    fn is_v5(&self) -> bool {
+        self.version == Version::V5
+    }
+
     #[inline]
     fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
         let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
@@ -149,6 +173,10 @@ impl<'a> Reader<'a> {
     }
 
     fn other(&mut self, kind: u8) -> Result<Packet<'a>> {
+        // MQTT 3.1 sets the flag on every repeated packet that needs an answer.
+        let may_repeat =
+            self.version == Version::V31 && matches!(kind & !DUP, PUBREL | SUBSCRIBE | UNSUBSCRIBE);
+        let kind = if may_repeat { kind & !DUP } else { kind };
         Ok(match kind {
             CONNECT => Packet::Connect(self.connect()?.into()),
             PUBACK | PUBREC | PUBREL | PUBCOMP => {
@@ -159,7 +187,7 @@ impl<'a> Reader<'a> {
                     (self.packet_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
                 let filters = self.filters(|reader| {
                     let (filter, options) = (reader.text()?, reader.byte()?);
-                    let is_good = options & 3 < 3 && options < if reader.is_v5 { 0x30 } else { 3 };
+                    let is_good = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
                     ensure(is_good, MALFORMED, "the options of a filter are not valid")
                         .map(|()| (filter, options))
                 })?;
@@ -212,6 +240,7 @@ impl<'a> Reader<'a> {
         let user = if has(7) { self.text()? } else { "" };
         let password = if has(6) { self.bytes()? } else { &[] };
         Ok(Connect {
+            version: self.version,
             is_bridge: level > 0x80,
             is_clean: has(1),
             keep_alive_s,
@@ -234,7 +263,7 @@ impl<'a> Reader<'a> {
 
     /// A reason code and properties, of which both or the second may be left out.
     fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
-        let reason = if self.is_v5 && !self.rest.is_empty() { self.byte()? } else { 0 };
+        let reason = if self.is_v5() && !self.rest.is_empty() { self.byte()? } else { 0 };
         Ok((reason, if self.rest.is_empty() { Properties::default() } else { self.properties(allowed)? }))
     }
 
@@ -254,9 +283,9 @@ impl<'a> Reader<'a> {
     /// User properties are allowed everywhere.
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
-        let length = if self.is_v5 { self.varint()? } else { 0 };
+        let length = if self.is_v5() { self.varint()? } else { 0 };
         let (mut reader, mut all) =
-            (Reader { rest: self.take(length as usize)?, is_v5: true }, Properties::default());
+            (Reader { rest: self.take(length as usize)?, version: Version::V5 }, Properties::default());
         while !reader.rest.is_empty() {
             let id = reader.byte()?;
             ensure(
@@ -357,13 +386,13 @@ mod tests {
         fn a_packet_does_not_depend_on_how_its_bytes_arrive(
             kind in prop::sample::select(vec![CONNECT, PUBLISH, PUBLISH | 3, PUBREC, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT]),
             body in prop::collection::vec(prop_oneof![5 => 0..4_u8, 1 => any::<u8>()], 0..16),
-            is_v5 in any::<bool>(),
+            version in prop::sample::select(vec![Version::V31, Version::V311, Version::V5]),
         ) {
             let bytes = [&[kind, body.len() as u8], &body[..]].concat();
-            let whole = read(&bytes, is_v5, 16);
+            let whole = read(&bytes, version, 16);
             prop_assert!(whole != Ok(None));
             for cut in 0..bytes.len() {
-                let part = read(&bytes[..cut], is_v5, 16);
+                let part = read(&bytes[..cut], version, 16);
                 prop_assert!(part == Ok(None) || part == whole);
             }
         }
