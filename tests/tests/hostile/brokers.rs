@@ -29,6 +29,14 @@ const MQTT: &[(&[u8], u8)] = &[
     (b"\x82\x03\0\x01\0", 0x81),
     (b"\x82\x07\0\x01\0\0\x01a\x03", 0x81),
     (b"\x10\x0d\0\x04MQTT\x05\x02\0\0\0\0\0", 0x82),
+    (b"\x38\x04\0\x01a\0", 0x81),
+    (b"\xc0\x80\0", 0x81),
+    (b"\x6a\x02\0\x01", 0x81),
+    (b"\x40\x03\0\x01\x01", 0x82),
+    (b"\x62\x03\0\x01\x80", 0x82),
+    (b"\x30\x08\0\x01a\x04\x08\0\x01#", 0x82),
+    (b"\x30\x07\0\x01a\x03\x08\0\0", 0x82),
+    (b"\x82\x10\0\x01\0\0\x0a$share/g/a\x04", 0x82),
     (b"\xe0\x07\0\x05\x11\0\0\0\x01", 0x82),
 ];
 
@@ -62,10 +70,19 @@ fn malformed_packets_are_refused_with_their_reason() {
             let line = client.lines(1);
             assert!(line.starts_with(&format!("-ERR '{error}")), "{line}");
         }
-        let mut client = Connect::default().to(hub);
-        for filter in ["", "a#", "#/a", "a/+b", "$share/g", "$share//a", &"a/".repeat(20)] {
-            assert_eq!(client.subscribe(filter, 0), 0x8f, "{filter}");
+        for filter in ["", "a#", "#/a", "a/+b", "$share/g", "$share//a", "$share/+/a"] {
+            for (kind, options) in [(0x82, &[0][..]), (0xa2, &[])] {
+                let mut client = Connect::default().to(hub);
+                client.socket.send(packet(kind, &[&[0, 1, 0], &text(filter), options]));
+                assert_eq!(client.expect(0xe0)[0], 0x81, "{filter}");
+            }
         }
+        assert_eq!(Connect::default().to(hub).subscribe(&"a/".repeat(20), 0), 0x8f);
+
+        assert_eq!(Connect { properties: &[0x16, 0, 0], ..Connect::default() }.to(hub).code, 0x82);
+        let mut without_user = hub.socket();
+        without_user.send(packet(0x10, &[&text("MQTT"), &[4, 0x42, 0, 0], &text(""), &text("password")]));
+        assert!(without_user.rest().is_empty());
     });
 }
 

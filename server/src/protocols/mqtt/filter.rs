@@ -47,14 +47,8 @@ impl Filter {
 
     /// Checks and translates it.
     pub fn parse(&self) -> Result<Parsed, Refusal> {
-        let (group, levels) = self.split();
-        let is_wild = |level: &str| level.contains(['+', '#']);
-        let is_wrong =
-            |group: &str| group.is_empty() || group.len() > 255 || is_wild(group) || self.has(NO_LOCAL);
-        if levels.is_empty()
-            || levels.split('/').any(|level| level.len() > 1 && is_wild(level))
-            || group.is_some_and(is_wrong)
-        {
+        let (group, levels) = split(&self.text);
+        if !is_well_formed(&self.text) || group.is_some_and(|group| group.len() > 255 || self.has(NO_LOCAL)) {
             let message = format!("{}: filters are like a/+/c, a/# and $share/GROUP/a", quote(&self.text));
             return Err(Refusal::new(Code::BadChannel, message));
         }
@@ -70,14 +64,7 @@ impl Filter {
     /// begin with `$` (MQTT 5.0, section 4.7.2).
     #[inline]
     pub fn excludes(&self, channel: &str) -> bool {
-        channel.starts_with("%24") && self.split().1.starts_with(['+', '#'])
-    }
-
-    /// Returns the share name, if there is one, and the levels.
-    fn split(&self) -> (Option<&str>, &str) {
-        let Some(shared) = self.text.strip_prefix(SHARE) else { return (None, &self.text) };
-        let (group, levels) = shared.split_once('/').unwrap_or_default();
-        (Some(group), levels)
+        channel.starts_with("%24") && split(&self.text).1.starts_with(['+', '#'])
     }
 
     /// Whether an option is set.
@@ -100,4 +87,21 @@ impl Filter {
         let retain = terms.retain && self.has(KEEPS_RETAIN);
         Delivery { qos: self.qos().min(terms.qos), retain, id: self.id, ..Delivery::default() }
     }
+}
+
+/// Returns whether a filter has the syntax of MQTT 5.0, sections 4.7.1 and 4.8.2.
+pub fn is_well_formed(text: &str) -> bool {
+    let (group, levels) = split(text);
+    let is_wild = |level: &str| level.contains(['+', '#']);
+    !levels.is_empty()
+        && levels.find('#').is_none_or(|at| at + 1 == levels.len())
+        && levels.split('/').all(|level| level.len() == 1 || !is_wild(level))
+        && group.is_none_or(|group| !group.is_empty() && !is_wild(group))
+}
+
+/// Returns the share name of a filter, if it has one, and its levels.
+pub fn split(text: &str) -> (Option<&str>, &str) {
+    let Some(shared) = text.strip_prefix(SHARE) else { return (None, text) };
+    let (group, levels) = shared.split_once('/').unwrap_or_default();
+    (Some(group), levels)
 }

@@ -1,6 +1,7 @@
 //! Finds the packets in the bytes of an MQTT client, of versions 3.1, 3.1.1 and 5, and checks their form. Pure; payloads are
 //! not copied.
 
+use super::filter::{self, NO_LOCAL};
 use super::packet::property::*;
 use super::packet::reason::{BAD_TOPIC, MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
 use super::packet::*;
@@ -13,6 +14,10 @@ const MAX_PROPERTIES: usize = 256;
 /// Filters of one packet: as many as a client may have by default.
 const MAX_FILTERS: usize = 10_000;
 
+/// The reason codes of `PUBACK` and `PUBREC` (MQTT 5.0, section 3.4.2.1).
+const PUBACK_CODES: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
+/// The reason codes of `PUBREL` and `PUBCOMP` (MQTT 5.0, section 3.6.2.1).
+const PUBREL_CODES: &[u8] = &[0x00, 0x92];
 /// The flag of a packet that is sent again.
 const DUP: u8 = 0x08;
 
@@ -164,6 +169,7 @@ impl<'a> Reader<'a> {
     fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
         let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
         ensure(qos < 3, MALFORMED, "QoS is 0, 1 or 2")?;
+        ensure(qos > 0 || flags & DUP == 0, MALFORMED, "a message with QoS 0 must not have the DUP flag")?;
         let (topic, packet) = (self.utf8()?, if qos > 0 { self.packet_id()? } else { 0 });
         let properties = self.of_message(TOPIC_ALIAS)?;
         Ok(Packet::Publish(
@@ -180,22 +186,35 @@ impl<'a> Reader<'a> {
         Ok(match kind {
             CONNECT => Packet::Connect(self.connect()?.into()),
             PUBACK | PUBREC | PUBREL | PUBCOMP => {
-                Packet::Ack(kind, self.packet_id()?, self.reason(&[REASON_STRING])?.0)
+                let (packet, (code, _)) = (self.packet_id()?, self.reason(&[REASON_STRING])?);
+                let codes = if matches!(kind, PUBACK | PUBREC) { PUBACK_CODES } else { PUBREL_CODES };
+                ensure(
+                    codes.contains(&code),
+                    PROTOCOL_ERROR,
+                    "the reason code does not belong in this packet",
+                )?;
+                Packet::Ack(kind, packet, code)
             }
             SUBSCRIBE => {
                 let (packet, id) =
                     (self.packet_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
                 let filters = self.filters(|reader| {
-                    let (filter, options) = (reader.text()?, reader.byte()?);
+                    let (filter, options) = (reader.filter()?, reader.byte()?);
                     let is_good = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
-                    ensure(is_good, MALFORMED, "the options of a filter are not valid")
-                        .map(|()| (filter, options))
+                    ensure(is_good, MALFORMED, "the options of a filter are not valid")?;
+                    let is_good = options & NO_LOCAL == 0 || filter::split(filter).0.is_none();
+                    ensure(
+                        is_good,
+                        PROTOCOL_ERROR,
+                        "a shared subscription must not have the option No Local",
+                    )?;
+                    Ok((filter, options))
                 })?;
                 Packet::Subscribe(packet, id.unwrap_or(0), filters)
             }
             UNSUBSCRIBE => {
                 let (packet, _) = (self.packet_id()?, self.properties(&[])?);
-                Packet::Unsubscribe(packet, self.filters(Reader::text)?)
+                Packet::Unsubscribe(packet, self.filters(Reader::filter)?)
             }
             PINGREQ => Packet::Ping,
             DISCONNECT => {
@@ -232,6 +251,12 @@ impl<'a> Reader<'a> {
             AUTHENTICATION_METHOD,
             AUTHENTICATION_DATA,
         ])?;
+        ensure(
+            properties.has(AUTHENTICATION_METHOD) || !properties.has(AUTHENTICATION_DATA),
+            PROTOCOL_ERROR,
+            "authentication data needs an authentication method",
+        )?;
+        ensure(self.is_v5() || has(7) || !has(6), MALFORMED, "before MQTT 5, a password needs a user name")?;
         let (client_id, mut will) = (self.text()?, None);
         if has(2) {
             let (properties, topic, payload) = (self.of_message(WILL_DELAY)?, self.utf8()?, self.bytes()?);
@@ -250,6 +275,12 @@ impl<'a> Reader<'a> {
             user,
             password,
         })
+    }
+
+    fn filter(&mut self) -> Result<&'a str> {
+        let text = self.text()?;
+        ensure(filter::is_well_formed(text), MALFORMED, "filters are like a/+/c, a/# and $share/GROUP/a")?;
+        Ok(text)
     }
 
     fn filters<T>(&mut self, one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
@@ -303,9 +334,13 @@ impl<'a> Reader<'a> {
     fn value(&mut self, id: u8) -> Result<Value<'a>> {
         let (number, range) = match id {
             USER => return Ok(Value::Pair(self.text()?, self.text()?)),
-            CONTENT_TYPE | RESPONSE_TOPIC | REASON_STRING | AUTHENTICATION_METHOD => {
-                return self.text().map(Value::Text)
+            RESPONSE_TOPIC => {
+                let topic = self.text()?;
+                let is_good = !topic.is_empty() && !topic.contains(['+', '#']);
+                ensure(is_good, PROTOCOL_ERROR, "a response topic must be a topic without wildcards")?;
+                return Ok(Value::Text(topic));
             }
+            CONTENT_TYPE | REASON_STRING | AUTHENTICATION_METHOD => return self.text().map(Value::Text),
             CORRELATION_DATA | AUTHENTICATION_DATA => return self.bytes().map(Value::Bytes),
             PAYLOAD_FORMAT | REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => {
                 (self.byte()?.into(), 0..=1)
@@ -353,6 +388,12 @@ impl<'a> Reader<'a> {
             let byte = self.byte()?;
             number |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
+                let is_shortest = byte > 0 || shift == 0;
+                ensure(
+                    is_shortest || !self.is_v5(),
+                    MALFORMED,
+                    "a length must have as few bytes as possible",
+                )?;
                 return Ok(number);
             }
         }
