@@ -39,7 +39,7 @@ fn mqtt_clients_read_and_write_only_what_they_may() {
     let (hub, mut admin) = team();
     let ann = Connect { token: &token(&mut admin, "ann"), ..Connect::default() };
     let (mut root, mut client) = (Connect { token: &hub.token(), ..ann }.to(&hub), ann.to(&hub));
-    assert_eq!(Connect { will: Some(("secret", 0)), ..ann }.to(&hub).code, REFUSED);
+    assert_eq!(Connect { will: Some(("secret", 0)), ..ann }.to(&hub).code, 0);
     assert_eq!(client.publish("secret", "x", true), REFUSED);
     root.subscribe("secret", 0);
     for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/+/a", "$sys/#"] {

@@ -106,7 +106,12 @@ impl Connecting {
         batch: &mut Batch,
     ) -> Result<Option<Opened>, Failure> {
         let (client, number) = (self.client.clone(), |id| connect.properties.number(id));
-        let will = connect.will.as_ref().map(|will| self.will(will, caller)).transpose()?;
+        let will = connect.will.as_ref().map(Self::will).transpose()?;
+        // Many libraries set a will by themselves, so one without rights does not keep the client out.
+        let will = will.filter(|will| {
+            let allowed = caller.may(Right::Write, Kind::Channel, &will.channel, &self.mqtt.server.access);
+            allowed.inspect_err(|refusal| self.mqtt.log(caller.name.as_str(), refusal, batch)).is_ok()
+        });
         if let Some(will) = &will {
             caller.spend(1, || will.draft.bytes(), batch.now)?;
         }
@@ -163,10 +168,9 @@ impl Connecting {
         connect.properties.number(SESSION_EXPIRY).unwrap_or(default)
     }
 
-    fn will(&self, will: &Message<'_>, caller: &Caller) -> Result<Box<Will>, Failure> {
+    fn will(will: &Message<'_>) -> Result<Box<Will>, Failure> {
         check_topic(will.topic)?;
         let channel = TOPICS.valid_channel(will.topic)?.into_owned();
-        caller.may(Right::Write, Kind::Channel, &channel, &self.mqtt.server.access)?;
         let (delay_s, expiry_s) =
             (will.properties.number(WILL_DELAY).unwrap_or(0), will.properties.number(MESSAGE_EXPIRY));
         Ok(Box::new(Will { channel, draft: message::draft(will, None)?.into_owned(), delay_s, expiry_s }))

@@ -90,10 +90,11 @@ impl Attempt<'_> {
     }
 
     fn mqtt_will(&mut self) -> bool {
-        self.admin.ask(&format!("subscribe {}", self.channel())).ok();
-        let connect = Connect { token: self.token, will: Some((&self.topic(), 0)), ..Connect::default() };
-        let code = connect.to(self.hub).code;
-        code != NOT_AUTHORIZED && self.admin.event().get("data") == "gone"
+        let connect = Connect { id: &self.name, token: self.token, ..Connect::default() };
+        let device = Connect { will: Some((&self.topic(), 0)), ..connect }.to(self.hub);
+        // A takeover publishes the will before its CONNACK.
+        assert_eq!([device.code, connect.to(self.hub).code], [0; 2]);
+        self.has_message()
     }
 
     fn mqtt_subscribe(&self, filter: &str, is_retained: bool) -> bool {
