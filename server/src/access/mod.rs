@@ -156,6 +156,9 @@ impl Access {
         kind: Kind,
         name: &str,
     ) -> Result<(), Refusal> {
+        if right == Right::Write && kind == Kind::Channel && is_broker_statistic(name) {
+            return refused("topics below $SYS/broker are reserved for the statistics of MQTT brokers");
+        }
         let is_hubs_own = kind == Kind::Channel && is_hubs_own(name.strip_prefix('#').unwrap_or(name));
         if self.is_plain() && !is_hubs_own {
             return Ok(());
@@ -507,6 +510,13 @@ impl AclCache {
 /// Whether an address is `127.0.0.1` or `::1`. The operator connects from there, so it cannot be banned.
 pub fn is_localhost(addr: IpAddr) -> bool {
     [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&addr.to_canonical())
+}
+
+/// Returns whether MQTT clients take a channel's messages for the broker's own. Bridges publish their state among them.
+#[inline]
+fn is_broker_statistic(channel: &str) -> bool {
+    let topic = channel.strip_prefix('#').unwrap_or(channel).strip_prefix("%24SYS.broker.");
+    topic.is_some_and(|topic| !(topic.starts_with("connection.") && topic.ends_with(".state")))
 }
 
 fn refused(message: impl Into<Cow<'static, str>>) -> Result<(), Refusal> {

@@ -159,3 +159,15 @@ fn the_wildcard_of_an_absent_session_queues_only_what_its_token_may_read() {
     assert_eq!([client.take(), client.take()], ["team/kept x", "team/a x"]);
     client.nothing_more();
 }
+
+#[test]
+fn no_protocol_can_forge_the_statistics_of_a_broker() {
+    let hub = Hub::with(PORTS);
+    let [mut monitor, mut client] = [(); 2].map(|()| Connect::default().to(&hub));
+    monitor.subscribe("$SYS/broker/uptime", 0);
+    assert_eq!(client.publish("$SYS/broker/uptime", "1", true), REFUSED);
+    assert!(Nats::to(&hub, "").say("PUB $SYS.broker.uptime 1|1").contains("Permissions Violation"));
+    assert_eq!(hub.operator().ask("publish %24SYS.broker.uptime 1").code(), "not-allowed");
+    monitor.nothing_more();
+    assert_eq!(client.publish("$SYS/broker/connection/bridge/state", "1", true), 0x10);
+}
