@@ -369,15 +369,15 @@ fn signals() -> Vec<Signal> {
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
         Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
     };
-    let mut signals = vec![Signal::Term, Signal::Int];
+    let mut signals = vec![Signal::Term, Signal::Int, Signal::Usr1, Signal::Usr2];
     if !ignores_hangup().unwrap_or(true) {
         signals.push(Signal::Hup);
     }
     signals
 }
 
-/// SIGHUP reads the configuration again, unless it comes because the terminal was closed. Of the others, and of that, the
-/// first asks for a drain, and the second ends the process.
+/// SIGHUP reads the configuration again, unless it comes because the terminal was closed. Of SIGTERM, SIGINT and that, the
+/// first asks for a drain, and the second ends the process. SIGUSR2 only ever asks for a drain.
 async fn watch_signals(mut signals: Signals, server: Arc<Server>, within: Duration, reload: Reload) {
     let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
     let (mut is_told, mut had_terminal) = (false, has_terminal());
@@ -395,7 +395,14 @@ async fn watch_signals(mut signals: Signals, server: Arc<Server>, within: Durati
             reload.run().await;
             continue;
         }
-        if std::mem::replace(&mut is_told, true) {
+        // The scripts of mosquitto and nats-server send these to save, to rotate the log, and for lame duck mode.
+        if signal == Signal::Usr1 {
+            log::info!(
+                "ignored SIGUSR1: the state is saved continuously, and there is no log file to reopen"
+            );
+            continue;
+        }
+        if signal != Signal::Usr2 && std::mem::replace(&mut is_told, true) {
             log::warn!(signal:? = signal; "told twice to stop: ending at once");
             crate::logging::finish();
             std::process::exit(1);

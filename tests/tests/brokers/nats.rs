@@ -3,6 +3,7 @@
 use crate::PORTS;
 use hubbub_tests::brokers::Nats;
 use hubbub_tests::{hub, Cluster, Encoding, Hub};
+use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
@@ -75,4 +76,14 @@ fn each_subscription_gets_a_very_large_message_under_its_own_id() {
         assert_eq!(received.matches(&format!("MSG wide {sid} answers 50000|{payload}|")).count(), 1, "{sid}");
         assert_eq!(received.contains(&format!("MSG wide {sid} 2|hi")), sid != "10", "{sid}");
     }
+}
+
+#[test]
+fn the_signals_of_scripts_for_nats_server_end_nothing_uncleanly() {
+    let mut hub = Hub::with(PORTS);
+    hub.process().signal(Signal::USR1);
+    hub.logged("ignored SIGUSR1");
+    assert_eq!(Nats::to(&hub, "").say("SUB a 1"), "");
+    hub.process().signal(Signal::USR2);
+    assert!(hub.wait_end().success());
 }
