@@ -87,3 +87,13 @@ fn the_signals_of_scripts_for_nats_server_end_nothing_uncleanly() {
     hub.process().signal(Signal::USR2);
     assert!(hub.wait_end().success());
 }
+
+#[test]
+fn built_in_services_do_not_answer_discovery_before_those_of_users() {
+    let hub = Hub::with(PORTS);
+    let [mut service, mut caller] = [(); 2].map(|()| Nats::to(&hub, ""));
+    assert!(caller.say("SUB _INBOX.a 1|PUB $SRV.PING _INBOX.a 0|").contains("fibonacci"));
+    service.say("SUB $SRV.> 1");
+    assert_eq!(caller.say("PUB $SRV.PING _INBOX.a 0|"), "");
+    assert!(caller.say("PUB $SRV.PING.fibonacci _INBOX.a 0|").contains("ping_response"));
+}

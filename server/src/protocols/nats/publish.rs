@@ -144,6 +144,7 @@ impl Connection {
             subject: subject.to_owned(),
             takes_headers: self.options.headers,
             no_responders: self.options.no_responders && is_only,
+            has_subscribers: !is_only,
             started: self.nats.server.cluster.started.stamp().to_string(),
         })
     }

@@ -1,6 +1,7 @@
 //! The hub's services as NATS knows services: replies, errors in headers, and the answers to `$SRV`. Pure.
 
 use super::write::{one_line, push_own};
+use hubbub_builtin::BUILTINS;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::ServiceInfo;
@@ -29,6 +30,8 @@ pub struct Waiting {
     pub takes_headers: bool,
     /// Whether it is told if there is nobody to answer.
     pub no_responders: bool,
+    /// Whether the request has also reached subscribers, which may answer it.
+    pub has_subscribers: bool,
     /// When the server started.
     pub started: String,
 }
@@ -76,7 +79,13 @@ impl Waiting {
     pub fn push_services(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
         let (verb, before) = (tokens.next().unwrap_or_default(), out.len());
-        for service in services.iter().filter(|service| service.about != ABOUT) {
+        // Many callers take only the first answer, which must not be that of a service that nobody has deployed.
+        let yields = |service: &ServiceInfo| {
+            self.has_subscribers
+                && tokens.clone().next().is_none()
+                && BUILTINS.iter().any(|builtin| builtin.name == service.name)
+        };
+        for service in services.iter().filter(|service| service.about != ABOUT && !yields(service)) {
             // NATS allows fewer characters in the name of a service than in a subject. The name is also its id.
             let name = service.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
             if !["PING", "INFO", "STATS"].contains(&verb) || tokens.clone().any(|wanted| wanted != name) {
