@@ -114,7 +114,11 @@ struct Extra {
     greeted: HashSet<Box<str>>,
     /// What its protocol sends at the end of a connection in place of the reason.
     last_words: Option<Box<[u8]>>,
+    trailer: Option<Trailer>,
 }
+
+/// Appends the last bytes of a connection, given the error code if the hub closes it with one.
+type Trailer = Box<dyn FnOnce(Option<Code>, &mut Vec<u8>) + Send>;
 
 /// Whose connection it is.
 #[derive(Debug)]
@@ -278,6 +282,8 @@ pub struct Belongings {
     pub subscriptions: Vec<Subscription>,
     /// What to send at the end in place of the reason, if its protocol has its own message for that.
     pub last_words: Option<Box<[u8]>>,
+    /// See [`Client::set_trailer`].
+    pub trailer: Option<Trailer>,
 }
 
 impl Client {
@@ -522,6 +528,7 @@ impl Client {
             name: state.name.clone(),
             subscriptions: std::mem::take(&mut state.subscriptions),
             last_words: state.extra.as_mut().and_then(|extra| extra.last_words.take()),
+            trailer: state.extra.as_mut().and_then(|extra| extra.trailer.take()),
         })
     }
 
@@ -614,6 +621,11 @@ impl Client {
     /// Sets what its protocol sends at the end of a connection in place of the reason.
     pub fn set_last_words(&self, words: Box<[u8]>) {
         self.state.lock().extra.get_or_insert_default().last_words = Some(words);
+    }
+
+    /// Sets what its transport sends after all other output, however the connection ends: a WebSocket's close frame.
+    pub fn set_trailer(&self, push: impl FnOnce(Option<Code>, &mut Vec<u8>) + Send + 'static) {
+        self.state.lock().extra.get_or_insert_default().trailer = Some(Box::new(push));
     }
 
     /// Whether this is the first time that it messages the client with that key.

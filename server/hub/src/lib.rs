@@ -197,13 +197,14 @@ impl Hub {
     /// Closes a connection. The client is removed from everything at once, and its outbox closes after a last
     /// message with the reason. Messages still queued to a slow consumer are dropped.
     pub fn close(&self, client: &Arc<Client>, farewell: Farewell, batch: &mut Batch) {
-        let (reason, slow) = match &farewell {
-            Farewell::Left(reason) => ((*reason).to_owned(), false),
+        let (reason, code) = match &farewell {
+            Farewell::Left(reason) => ((*reason).to_owned(), None),
             Farewell::Sent(refusal) | Farewell::Away(refusal, ..) => {
-                (refusal.to_string(), refusal.code == Code::SlowConsumer)
+                (refusal.to_string(), Some(refusal.code))
             }
         };
-        let Some((belongings, info)) = self.clients.close(client, &reason, &self.name, batch.now) else {
+        let slow = code == Some(Code::SlowConsumer);
+        let Some((mut belongings, info)) = self.clients.close(client, &reason, &self.name, batch.now) else {
             return;
         };
         client.admission.lock().connection = None;
@@ -217,15 +218,20 @@ impl Hub {
         for subscription in &belongings.subscriptions {
             self.channels.leave(client, subscription);
         }
+        let trailer = belongings.trailer.take();
         let push = client.outbox.close(slow, |out| {
             let closing = match &farewell {
-                Farewell::Left(_) => return,
-                Farewell::Sent(refusal) => Out::Closing(refusal, 0, &[]),
-                Farewell::Away(refusal, retry_ms, to) => Out::Closing(refusal, *retry_ms, to),
+                Farewell::Left(_) => None,
+                Farewell::Sent(refusal) => Some(Out::Closing(refusal, 0, &[])),
+                Farewell::Away(refusal, retry_ms, to) => Some(Out::Closing(refusal, *retry_ms, to)),
             };
-            match &belongings.last_words {
-                Some(words) => out.extend_from_slice(words),
-                None => client.push(&closing, out),
+            match (closing, &belongings.last_words) {
+                (None, _) => {}
+                (Some(_), Some(words)) => out.extend_from_slice(words),
+                (Some(closing), None) => client.push(&closing, out),
+            }
+            if let Some(trailer) = trailer {
+                trailer(code, out);
             }
         });
         batch.pushed(client, push);

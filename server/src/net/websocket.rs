@@ -1,201 +1,420 @@
-//! WebSocket frames (RFC 6455): the answer to the handshake, frames to a client, and messages from one. Pure.
+//! WebSocket framing (RFC 6455), without I/O: encodes frames into outboxes, and decodes a client's frames into messages.
+//!
+//! Frame headers, opcodes and close codes are tungstenite's. Its connection type is not used, because that owns a read buffer
+//! per connection, reserves memory by a frame's claimed length, and encodes a message once per receiver.
 
 use base64::prelude::{Engine, BASE64_STANDARD};
+use hubbub_hub::Client;
+use hubbub_shared::refusal::Code;
 use sha1::{Digest, Sha1};
+use std::io::Cursor;
+use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
+use tungstenite::protocol::frame::FrameHeader;
 
-const TEXT: u8 = 1;
-const BINARY: u8 = 2;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
-const PONG: u8 = 10;
-const IS_LAST: u8 = 0x80;
-const IS_MASKED: u8 = 0x80;
+/// The longest payload of a control frame, in bytes (section 5.5).
+const MAX_CONTROL: usize = 125;
+/// The shortest and the longest header of an unmasked frame, in bytes (section 5.2).
+const MIN_HEADER: usize = 2;
+const MAX_HEADER: usize = 10;
 
-/// What proves that the server has understood the handshake.
+/// Returns the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key` (section 4.2.2).
 pub fn accept_key(key: &str) -> String {
     let hash = Sha1::new().chain_update(key).chain_update("258EAFA5-E914-47DA-95CA-C5AB0DC85B11").finalize();
     BASE64_STANDARD.encode(hash)
 }
 
-/// Appends a message of text. If `write` appends nothing, there is none.
+/// Appends a text message with the payload that `write` appends, unless that is empty.
 pub fn push_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    push_message(TEXT, out, write);
+    push_unless_empty(Data::Text, out, write);
 }
 
-/// The same for a message of any bytes.
+/// Appends a binary message with the payload that `write` appends, unless that is empty.
 pub fn push_binary(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    push_message(BINARY, out, write);
+    push_unless_empty(Data::Binary, out, write);
 }
 
-fn push_message(kind: u8, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let at = out.len();
-    out.extend_from_slice(&[IS_LAST | kind, 0]);
-    write(out);
-    let length = out.len() - at - 2;
-    let longer: &[u8] = match length {
-        0 => return out.truncate(at),
-        1..=125 => return out[at + 1] = length as u8,
-        126..=0xffff => &(length as u16).to_be_bytes(),
-        _ => &(length as u64).to_be_bytes(),
-    };
-    out[at + 1] = if longer.len() == 2 { 126 } else { 127 };
-    out.splice(at + 2..at + 2, longer.iter().copied());
+fn push_unless_empty(kind: Data, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    push_frame(OpCode::Data(kind), out, write);
+    if out.len() == start + MIN_HEADER {
+        out.truncate(start);
+    }
 }
 
 /// Appends a ping.
 pub fn push_ping(out: &mut Vec<u8>) {
-    out.extend_from_slice(&[IS_LAST | PING, 0]);
+    push_frame(OpCode::Control(Control::Ping), out, |_| {});
 }
 
-/// Appends the reply to a ping or a close. Neither is longer than 125 bytes.
-fn push_control(kind: u8, payload: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(&[IS_LAST | kind, payload.len() as u8]);
-    out.extend_from_slice(payload);
+/// Appends the response to a ping with this payload.
+pub fn push_pong(payload: &[u8], out: &mut Vec<u8>) {
+    push_frame(OpCode::Control(Control::Pong), out, |out| out.extend_from_slice(payload));
 }
 
-/// Puts a client's frames together.
-#[derive(Debug, Default)]
-pub struct Decoder {
-    /// The fragments so far of a message that is not complete.
-    fragments: Option<Vec<u8>>,
+/// Appends a final frame with the payload that `write` appends.
+pub fn push_frame(opcode: OpCode, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; MIN_HEADER]);
+    write(out);
+
+    let length = (out.len() - start - MIN_HEADER) as u64;
+    let header = FrameHeader { opcode, ..FrameHeader::default() };
+    let mut encoded = [0; MAX_HEADER];
+    header.format(length, &mut &mut encoded[..]).expect("an unmasked header fits");
+    match header.len(length) {
+        MIN_HEADER => out[start..start + MIN_HEADER].copy_from_slice(&encoded[..MIN_HEADER]),
+        longer => drop(out.splice(start..start + MIN_HEADER, encoded[..longer].iter().copied())),
+    }
 }
 
-/// What a client has sent.
+/// The close frame that ends a connection (section 5.5.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Close {
+    /// `None` only in response to a close frame without a code.
+    code: Option<CloseCode>,
+    reason: &'static str,
+}
+
+impl Close {
+    /// The close frame of a connection that has fulfilled its purpose.
+    pub const NORMAL: Close = Close::new(CloseCode::Normal, "");
+    const NOT_UTF8: Close = Close::new(CloseCode::Invalid, "text must be UTF-8");
+
+    const fn new(code: CloseCode, reason: &'static str) -> Close {
+        Close { code: Some(code), reason }
+    }
+
+    const fn protocol_error(reason: &'static str) -> Close {
+        Close::new(CloseCode::Protocol, reason)
+    }
+
+    /// Appends the frame.
+    pub fn push(self, out: &mut Vec<u8>) {
+        push_frame(OpCode::Control(Control::Close), out, |out| {
+            if let Some(code) = self.code {
+                out.extend_from_slice(&u16::from(code).to_be_bytes());
+                out.extend_from_slice(self.reason.as_bytes());
+            }
+        });
+    }
+
+    /// Makes this the last frame that a client gets when its connection is closed.
+    pub fn send_last(self, client: &Client) {
+        client.set_trailer(move |_, out| self.push(out));
+    }
+}
+
+impl From<Code> for Close {
+    fn from(error: Code) -> Close {
+        let code = match error {
+            Code::Draining => CloseCode::Away,
+            Code::TooLarge => CloseCode::Size,
+            Code::Internal | Code::Storage => CloseCode::Error,
+            Code::TooMany | Code::RateLimited | Code::SlowConsumer => CloseCode::Again,
+            _ => CloseCode::Policy,
+        };
+        Close::new(code, error.as_str())
+    }
+}
+
+/// The result of one step of a [`Decoder`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
-    /// A frame that needs no answer: a fragment, or a pong.
+    /// A pong, or a part of a message.
     Nothing,
-    /// A message.
-    Message(Vec<u8>),
-    /// Something to send back.
-    Reply(Vec<u8>),
-    /// The client closes: what to send back before the connection ends.
-    Close(Vec<u8>),
+    /// A complete message, and whether it is text or binary. Text is valid UTF-8.
+    Message(Data, Vec<u8>),
+    /// A ping with its payload. It does not change the decoder, so it may be decoded again later.
+    Ping(Vec<u8>),
+    /// The client has closed the connection or violated the protocol, and this is the response. Later input is discarded.
+    Close(Close),
+}
+
+/// Validates a client's frames and reassembles its messages. It holds only bytes that have arrived, and none between messages.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    partial: Option<Partial>,
+    is_closed: bool,
+}
+
+/// A message that is not complete.
+#[derive(Debug)]
+struct Partial {
+    kind: Data,
+    payload: Vec<u8>,
+    /// The length of the prefix of a text that is known to be UTF-8.
+    validated: usize,
+    /// The bytes of the current frame that have not arrived. 0 between two fragments.
+    missing: usize,
+    /// The masking key, rotated so that it starts at the next byte.
+    mask: [u8; 4],
+    is_final: bool,
 }
 
 impl Decoder {
-    /// Bytes held for a fragmented message that is not complete.
+    /// Returns the bytes held for a message that is not complete.
     pub fn buffered(&self) -> usize {
-        self.fragments.as_ref().map_or(0, Vec::capacity)
+        self.partial.as_ref().map_or(0, |partial| partial.payload.capacity())
     }
 
-    /// Reads one frame. Returns it and its length, or `None` if it is not complete. A frame that no client may send closes
-    /// the connection.
+    /// Returns whether it has returned [`Received::Close`].
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Decodes at most one frame, and returns how many of the bytes it consumed, or `None` if it needs more.
+    ///
+    /// A message of more than `max` bytes closes the connection as soon as a header announces it.
     pub fn next(&mut self, bytes: &[u8], max: usize) -> Option<(Received, usize)> {
-        let [first, second, rest @ ..] = bytes else { return None };
-        let (kind, is_last) = (first & 0x0f, first & IS_LAST != 0);
-        let (start, length) = match second & !IS_MASKED {
-            126 => (4, u64::from(u16::from_be_bytes(*rest.first_chunk()?))),
-            127 => (10, u64::from_be_bytes(*rest.first_chunk()?)),
-            length => (2, u64::from(length)),
-        };
-        let so_far = self.fragments.as_ref().map_or(0, Vec::len);
+        if bytes.is_empty() {
+            return None;
+        }
+        if self.is_closed {
+            return Some((Received::Nothing, bytes.len()));
+        }
+
+        self.decode(bytes, max).unwrap_or_else(|close| {
+            *self = Decoder { partial: None, is_closed: true };
+            Some((Received::Close(close), bytes.len()))
+        })
+    }
+
+    fn decode(&mut self, bytes: &[u8], max: usize) -> Result<Option<(Received, usize)>, Close> {
+        if let Some(partial) = self.partial.take_if(|partial| partial.missing > 0) {
+            return self.append(partial, bytes).map(Some);
+        }
+
+        let mut cursor = Cursor::new(bytes);
+        let parsed = FrameHeader::parse(&mut cursor).map_err(|_| Close::protocol_error("reserved opcode"))?;
+        let Some((header, length)) = parsed else { return Ok(None) };
+        let start = cursor.position() as usize;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        let is_control = kind >= CLOSE;
-        let is_wrong = first & 0x70 != 0
-            || second & IS_MASKED == 0
-            || is_control && (!is_last || length > 125)
-            || !is_control && (kind == 0) != self.fragments.is_some()
-            || ![0, TEXT, BINARY, CLOSE, PING, PONG].contains(&kind);
-        if is_wrong {
-            return Some((close(1002), bytes.len()));
+        if header.rsv1 || header.rsv2 || header.rsv3 {
+            return Err(Close::protocol_error("reserved bits are set"));
         }
-        if length.saturating_add(so_far) > max {
-            return Some((close(1009), bytes.len()));
-        }
-        let mask: [u8; 4] = *bytes.get(start..)?.first_chunk()?;
-        let end = start + 4 + length;
-        let payload = bytes.get(start + 4..end)?.iter().enumerate().map(|(at, byte)| byte ^ mask[at % 4]);
-        let received = match kind {
-            PONG => Received::Nothing,
-            PING | CLOSE => {
-                let (mut reply, payload) = (Vec::new(), payload.collect::<Vec<u8>>());
-                match kind {
-                    PING => push_control(PONG, &payload, &mut reply),
-                    _ => push_control(CLOSE, payload.get(..2).unwrap_or_default(), &mut reply),
-                }
-                if kind == PING {
-                    Received::Reply(reply)
-                } else {
-                    Received::Close(reply)
-                }
+        let mask = header.mask.ok_or(Close::protocol_error("a client must mask its frames"))?;
+
+        let kind = match header.opcode {
+            OpCode::Data(kind) => kind,
+            OpCode::Control(_) if !header.is_final || length > MAX_CONTROL => {
+                return Err(Close::protocol_error("a control frame is fragmented or too long"));
             }
-            _ => {
-                let mut message = self.fragments.take().unwrap_or_default();
-                message.extend(payload);
-                if is_last {
-                    Received::Message(message)
-                } else {
-                    self.fragments = Some(message);
-                    Received::Nothing
-                }
+            OpCode::Control(kind) => {
+                let Some(masked) = bytes.get(start..start + length) else { return Ok(None) };
+                let mut payload = masked.to_vec();
+                unmask(&mut payload, mask);
+                let received = match kind {
+                    Control::Close => return Err(close_response(&payload)),
+                    Control::Ping => Received::Ping(payload),
+                    _ => Received::Nothing,
+                };
+                return Ok(Some((received, start + length)));
             }
         };
-        Some((received, end))
+
+        let (kind, payload, validated) = match (kind, self.partial.take()) {
+            (Data::Continue, Some(partial)) => (partial.kind, partial.payload, partial.validated),
+            (Data::Text | Data::Binary, None) => (kind, Vec::new(), 0),
+            _ => return Err(Close::protocol_error("fragments are out of order")),
+        };
+        if length.saturating_add(payload.len()) > max {
+            return Err(Close::new(CloseCode::Size, "the message is too large"));
+        }
+        let partial = Partial { kind, payload, validated, missing: length, mask, is_final: header.is_final };
+        let (received, consumed) = self.append(partial, &bytes[start..])?;
+        Ok(Some((received, start + consumed)))
+    }
+
+    /// Consumes as much of the current frame's payload as has arrived.
+    fn append(&mut self, mut partial: Partial, bytes: &[u8]) -> Result<(Received, usize), Close> {
+        let (start, consumed) = (partial.payload.len(), partial.missing.min(bytes.len()));
+        partial.payload.extend_from_slice(&bytes[..consumed]);
+        unmask(&mut partial.payload[start..], partial.mask);
+        partial.mask.rotate_left(consumed % 4);
+        partial.missing -= consumed;
+
+        let is_complete = partial.is_final && partial.missing == 0;
+        if partial.kind == Data::Text {
+            partial.validated += match simdutf8::compat::from_utf8(&partial.payload[partial.validated..]) {
+                Ok(text) => text.len(),
+                // The rest of the last character may follow.
+                Err(error) if error.error_len().is_none() && !is_complete => error.valid_up_to(),
+                Err(_) => return Err(Close::NOT_UTF8),
+            };
+        }
+
+        if is_complete {
+            return Ok((Received::Message(partial.kind, partial.payload), consumed));
+        }
+        self.partial = Some(partial);
+        Ok((Received::Nothing, consumed))
     }
 }
 
-fn close(code: u16) -> Received {
-    let mut reply = Vec::new();
-    push_control(CLOSE, &code.to_be_bytes(), &mut reply);
-    Received::Close(reply)
+/// Removes a client's mask (section 5.3). Whole words let the compiler vectorize the loop.
+fn unmask(payload: &mut [u8], mask: [u8; 4]) {
+    let (words, rest) = payload.as_chunks_mut::<4>();
+    for word in words {
+        *word = (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(mask)).to_ne_bytes();
+    }
+    for (byte, key) in rest.iter_mut().zip(mask) {
+        *byte ^= key;
+    }
+}
+
+/// Validates the payload of a client's close frame, and returns the response (sections 5.5.1 and 7.4).
+fn close_response(payload: &[u8]) -> Close {
+    if payload.is_empty() {
+        return Close { code: None, reason: "" };
+    }
+    match payload
+        .split_first_chunk()
+        .map(|(code, reason)| (CloseCode::from(u16::from_be_bytes(*code)), reason))
+    {
+        Some((code, reason)) if code.is_allowed() => {
+            std::str::from_utf8(reason).map_or(Close::NOT_UTF8, |_| Close::new(code, ""))
+        }
+        _ => Close::protocol_error("invalid close code"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use tungstenite::protocol::frame::Frame;
 
-    fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
-        let mut frame = Vec::new();
-        push_text(&mut frame, |out| out.extend_from_slice(payload));
-        if payload.is_empty() {
-            frame = vec![0, 0];
+    const TEXT: OpCode = OpCode::Data(Data::Text);
+    const MORE: OpCode = OpCode::Data(Data::Continue);
+    const PING: OpCode = OpCode::Control(Control::Ping);
+    const CLOSE: OpCode = OpCode::Control(Control::Close);
+
+    fn frame(opcode: OpCode, is_final: bool, payload: &[u8]) -> Vec<u8> {
+        let header = FrameHeader { opcode, is_final, mask: Some([7, 1, 9, 3]), ..FrameHeader::default() };
+        let mut out = Vec::new();
+        Frame::from_payload(header, payload.to_vec().into()).format(&mut out).expect("a vector grows");
+        out
+    }
+
+    /// Decodes bytes that arrive in reads of this size.
+    fn decode(bytes: &[u8], read_size: usize) -> Vec<Received> {
+        let (mut decoder, mut unread, mut all) = (Decoder::default(), Vec::new(), Vec::new());
+        for read in bytes.chunks(read_size) {
+            unread.extend_from_slice(read);
+            while let Some((received, consumed)) = decoder.next(&unread, 1000) {
+                unread.drain(..consumed);
+                all.push(received);
+            }
         }
-        frame[0] = first;
-        frame[1] |= IS_MASKED;
-        let mask = [7, 1, 9, 3];
-        let at = frame.len() - payload.len();
-        frame[at..].iter_mut().zip(mask.iter().cycle()).for_each(|(byte, mask)| *byte ^= mask);
-        frame.splice(at..at, mask);
-        frame
+        all.retain(|received| *received != Received::Nothing);
+        all
+    }
+
+    fn close_code(bytes: &[u8]) -> Option<u16> {
+        match decode(bytes, usize::MAX)[..] {
+            [Received::Close(close)] => close.code.map(u16::from),
+            ref other => panic!("{other:?}"),
+        }
     }
 
     #[test]
-    fn the_handshake_has_its_answer() {
-        // The example of RFC 6455.
+    fn the_accept_key_is_that_of_the_rfc() {
         assert_eq!(accept_key("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]
-    fn a_ping_may_come_between_the_fragments_of_a_message() {
+    fn protocol_violations_close_with_1002() {
+        let mut reserved_bit = frame(TEXT, true, b"x");
+        reserved_bit[0] |= 0x40;
+        for bytes in [
+            reserved_bit,
+            vec![0x81, 1, b'x'],
+            frame(OpCode::from(3), true, b""),
+            frame(MORE, true, b"no start"),
+            [frame(TEXT, false, b"a"), frame(TEXT, true, b"b")].concat(),
+            frame(PING, false, b""),
+            frame(PING, true, &[0; 126]),
+        ] {
+            assert_eq!(close_code(&bytes), Some(1002), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_utf8_closes_with_1007_before_the_message_ends() {
+        let surrogate = [frame(TEXT, false, b"a\xed"), frame(MORE, false, b"\xa0")].concat();
+        assert_eq!(close_code(&surrogate), Some(1007));
+        assert_eq!(close_code(&frame(TEXT, true, b"\xff and more")[..7]), Some(1007));
+        assert_eq!(close_code(&frame(TEXT, true, b"truncated \xc3")), Some(1007));
+
+        let binary = frame(OpCode::Data(Data::Binary), true, b"\xff");
+        assert_eq!(decode(&binary, 1), [Received::Message(Data::Binary, vec![0xff])]);
+    }
+
+    #[test]
+    fn close_frames_are_validated_and_end_the_input() {
+        let response = |code: u16, reason: &[u8]| {
+            close_code(&frame(CLOSE, true, &[&code.to_be_bytes(), reason].concat()))
+        };
+        for code in [1000, 1011, 3000, 4999] {
+            assert_eq!(response(code, b"bye"), Some(code));
+        }
+        for code in [0, 999, 1004, 1005, 1006, 1015, 2999, 5000] {
+            assert_eq!(response(code, b""), Some(1002), "{code}");
+        }
+        assert_eq!(response(1000, b"\xff"), Some(1007));
+        assert_eq!(close_code(&frame(CLOSE, true, b"x")), Some(1002));
+
+        let bytes = [frame(CLOSE, true, b""), frame(TEXT, true, b"late")].concat();
+        assert_eq!(decode(&bytes, 1), [Received::Close(Close { code: None, reason: "" })]);
+    }
+
+    #[test]
+    fn a_claimed_length_is_checked_and_not_allocated() {
+        let bytes = frame(TEXT, true, &[b'x'; 70_000]);
+        assert_eq!(close_code(&bytes[..14]), Some(1009));
+        assert_eq!(
+            close_code(&[frame(TEXT, false, &[0; 600]), frame(MORE, true, &[0; 401])].concat()),
+            Some(1009)
+        );
+
         let mut decoder = Decoder::default();
-        let mut next = |frame: Vec<u8>| decoder.next(&frame, 10).map(|(received, _)| received);
-        assert_eq!(next(frame(TEXT, b"one ")), Some(Received::Nothing));
-        assert_eq!(next(frame(IS_LAST | PING, b"?")), Some(Received::Reply(vec![0x8a, 1, b'?'])));
-        assert_eq!(next(frame(IS_LAST, b"two")), Some(Received::Message(b"one two".to_vec())));
-        assert_eq!(next(frame(IS_LAST | TEXT, b"12345678901")), Some(close(1009)));
-        assert_eq!(next(frame(IS_LAST, b"no start")), Some(close(1002)));
-        assert_eq!(next(vec![IS_LAST | TEXT, 1, b'x']), Some(close(1002)), "not masked");
+        assert_eq!(decoder.next(&bytes[..24], usize::MAX), Some((Received::Nothing, 24)));
+        assert!((10..100).contains(&decoder.buffered()));
+        assert!(matches!(decoder.next(&bytes[24..], usize::MAX), Some((Received::Message(..), _))));
+        assert_eq!(decoder.buffered(), 0);
+    }
+
+    #[test]
+    fn every_length_has_its_shortest_header() {
+        for (length, header) in [
+            (0, &[][..]),
+            (125, &[0x81, 125]),
+            (126, &[0x81, 126, 0, 126]),
+            (65_535, &[0x81, 126, 255, 255]),
+            (65_536, &[0x81, 127, 0, 0, 0, 0, 0, 1, 0, 0]),
+        ] {
+            let (mut out, payload) = (vec![1], vec![b'x'; length]);
+            push_text(&mut out, |out| out.extend_from_slice(&payload));
+            assert!(out == [&[1], header, &payload].concat(), "{length}");
+        }
     }
 
     proptest! {
         #[test]
-        fn every_length_is_read_as_it_was_written(length in prop_oneof![1..200_usize, 65_500..65_600_usize]) {
-            let payload = vec![b'x'; length];
-            let frame = frame(IS_LAST | TEXT, &payload);
-            let mut decoder = Decoder::default();
-            prop_assert!(decoder.next(&frame[..frame.len() - 1], 1 << 20).is_none());
-            prop_assert_eq!(decoder.next(&frame, 1 << 20), Some((Received::Message(payload), frame.len())));
+        fn fragments_and_reads_may_split_a_text_anywhere(
+            text in "\\PC{0,100}",
+            cut in any::<prop::sample::Index>(),
+            read_size in 1..50_usize,
+        ) {
+            let (first, second) = text.as_bytes().split_at(cut.index(text.len() + 1));
+            let bytes = [frame(TEXT, false, first), frame(PING, true, b"?"), frame(MORE, true, second)].concat();
+            let expected = [Received::Ping(b"?".to_vec()), Received::Message(Data::Text, text.into_bytes())];
+            prop_assert_eq!(decode(&bytes, read_size), expected);
         }
 
         #[test]
-        fn no_bytes_confuse_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
-            let (mut decoder, mut at) = (Decoder::default(), 0);
-            while let Some((_, used)) = decoder.next(&bytes[at..], 20) {
-                prop_assert!(used > 0);
-                at += used;
-            }
+        fn the_result_does_not_depend_on_the_reads(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+            prop_assert_eq!(decode(&bytes, 1), decode(&bytes, usize::MAX));
         }
     }
 }

@@ -11,7 +11,8 @@ const HANDSHAKE: [&str; 4] = [
 ];
 
 /// A client's frame. Its mask changes nothing.
-fn frame(kind: u8, payload: &str) -> Vec<u8> {
+fn frame(kind: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
+    let payload = payload.as_ref();
     let length = match payload.len() {
         length @ 0..=125 => vec![0x80 | length as u8],
         length => [vec![0x80 | 126], (length as u16).to_be_bytes().to_vec()].concat(),
@@ -30,6 +31,14 @@ fn next(socket: &mut Socket) -> (u8, String) {
     (head[0] & 0x0f, String::from_utf8(socket.bytes(length)).expect("text"))
 }
 
+/// The code and the reason of the next frame, which must be a close frame and the last one.
+fn close_frame(socket: &mut Socket) -> (u16, String) {
+    let rest = socket.rest();
+    let [0x88, length, high, low, reason @ ..] = &rest[..] else { panic!("{rest:?}") };
+    assert_eq!(usize::from(*length), 2 + reason.len(), "{rest:?}");
+    (u16::from_be_bytes([*high, *low]), String::from_utf8_lossy(reason).into_owned())
+}
+
 fn object(socket: &mut Socket) -> Value {
     let (kind, text) = next(socket);
     assert_eq!(kind, 1, "{text}");
@@ -45,9 +54,8 @@ fn a_websocket_of_ntfy_gets_one_message_a_frame() {
     assert_eq!(object(&mut socket)["message"], "x".repeat(300));
     socket.send(frame(9, "there?"));
     assert_eq!(next(&mut socket), (10, "there?".into()));
-    socket.send(frame(8, "\u{3}\u{0}"));
-    assert_eq!(next(&mut socket).0, 8);
-    assert_eq!(socket.line(), None);
+    socket.send(frame(8, 4000_u16.to_be_bytes()));
+    assert_eq!(close_frame(&mut socket), (4000, String::new()));
 }
 
 #[test]
@@ -55,7 +63,7 @@ fn every_command_works_over_a_websocket() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     let mut ask = |command: Value| {
-        socket.send(frame(1, &command.to_string()));
+        socket.send(frame(1, command.to_string()));
         object(&mut socket)
     };
     assert_eq!(ask(json!({"op": "hello", "name": "ann", "ids": true, "id": 1}))["ok"]["name"], "ann");
@@ -83,7 +91,7 @@ fn what_arrives_together_over_a_websocket_is_answered_in_its_order() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     let publish =
-        |id| frame(1, &json!({"op": "publish", "channel": "ops", "data": "x", "id": id}).to_string());
+        |id| frame(1, json!({"op": "publish", "channel": "ops", "data": "x", "id": id}).to_string());
     let frames = [publish(1), publish(2), frame(9, "?"), publish(3), frame(1, "x"), publish(4), frame(8, "")];
     socket.send(frames.concat());
     assert_eq!([1, 2].map(|_| object(&mut socket)["ok"]["seq"].clone()), [1, 2]);
@@ -95,11 +103,53 @@ fn what_arrives_together_over_a_websocket_is_answered_in_its_order() {
 }
 
 #[test]
-fn a_stopping_hub_drops_websockets_without_a_word() {
+fn a_stopping_hub_sends_no_close_frame_to_ntfy_clients() {
     let hub = Hub::start();
     let mut socket = hub.stream("/ops/ws", &HANDSHAKE);
     assert_eq!(object(&mut socket)["event"], "open");
     hub.operator().say("shutdown");
     // After a proper close, ntfy's apps would not come back.
     assert!(socket.rest().is_empty());
+}
+
+#[test]
+fn invalid_text_closes_a_websocket_after_the_commands_before_it() {
+    let hub = Hub::start();
+    let mut native = hub.stream("/v1/connect", &HANDSHAKE);
+    native.send([frame(1, r#"{"op":"ping","id":1}"#), frame(1, b"\xc0 ")].concat());
+    assert_eq!(object(&mut native)["re"], 1);
+    assert_eq!(close_frame(&mut native).0, 1007);
+
+    let mut ntfy = hub.stream("/ops/ws", &HANDSHAKE);
+    assert_eq!(object(&mut ntfy)["event"], "open");
+    ntfy.send(frame(1, b"\xc0 "));
+    assert_eq!(close_frame(&mut ntfy).0, 1007);
+}
+
+#[test]
+fn the_hub_ends_a_websocket_with_a_close_frame() {
+    let hub = Hub::start();
+    let connect = |name: &str| {
+        let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
+        socket.send(frame(1, json!({"op": "hello", "name": name, "id": 1}).to_string()));
+        assert_eq!(object(&mut socket)["ok"]["name"], name);
+        socket
+    };
+
+    let mut leaving = connect("ann");
+    leaving.send(frame(1, r#"{"op":"close","id":2}"#));
+    assert_eq!(object(&mut leaving)["re"], 2);
+    assert_eq!(close_frame(&mut leaving), (1000, String::new()));
+
+    let mut poll = hub.stream("/ops/ws?poll=1", &HANDSHAKE);
+    assert_eq!(close_frame(&mut poll).0, 1000);
+
+    // A packet other than CONNECT comes first.
+    let mut mqtt = hub.stream("/mqtt", &HANDSHAKE);
+    mqtt.send(frame(2, [0xc0, 0]));
+    close_frame(&mut mqtt);
+
+    let mut staying = connect("bob");
+    hub.operator().say("shutdown");
+    assert!(staying.rest().ends_with(b"\x88\x0a\x03\xe9draining"));
 }

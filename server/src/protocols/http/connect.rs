@@ -5,7 +5,7 @@ use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
 use crate::net::connection::{Input, Protocol};
-use crate::net::websocket::{accept_key, push_text, Decoder, Received};
+use crate::net::websocket::{accept_key, push_pong, push_text, Close, Decoder, Received};
 use crate::operations::{Caller, Server};
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Batch, Client, Farewell, Format};
@@ -82,6 +82,7 @@ pub struct Connect {
     has_commands: bool,
     /// The charge for `waiting` and for the fragments in `decoder`.
     lease: Lease,
+    /// Whether the client has sent a close frame, or an invalid one. The commands before it still run.
     is_over: bool,
 }
 
@@ -94,6 +95,7 @@ impl Connect {
 
     /// The same for another protocol.
     pub fn of_bytes(server: Arc<Server>, client: &Arc<Client>, inner: Box<dyn Protocol>) -> Connect {
+        client.set_trailer(|error, out| error.map_or(Close::NORMAL, Close::from).push(out));
         Connect {
             server,
             client: client.clone(),
@@ -164,7 +166,7 @@ impl Protocol for Connect {
         loop {
             self.run(batch);
             // Clients that do not read their replies get no more, and their commands wait.
-            if self.is_finished() || self.has_commands {
+            if self.is_over || self.is_finished() || self.has_commands {
                 break;
             }
             self.caller.refresh();
@@ -174,12 +176,14 @@ impl Protocol for Connect {
                 let Some((received, length)) = self.decoder.next(&unread[used..], max) else { break };
                 match received {
                     Received::Nothing => {}
-                    Received::Message(message) => self.add(&message, batch),
-                    // They are read again when the commands before them have run.
-                    Received::Reply(_) | Received::Close(_) if self.has_commands => break,
-                    Received::Reply(reply) => drop(batch.write(&self.client, 0, |out| out.extend(reply))),
-                    Received::Close(reply) => {
-                        batch.write(&self.client, 0, |out| out.extend(reply));
+                    Received::Message(_, message) => self.add(&message, batch),
+                    // It is decoded again when the commands before it have run.
+                    Received::Ping(_) if self.has_commands => break,
+                    Received::Ping(payload) => {
+                        batch.write(&self.client, 0, |out| push_pong(&payload, out));
+                    }
+                    Received::Close(close) => {
+                        close.send_last(&self.client);
                         self.is_over = true;
                     }
                 }
@@ -189,7 +193,7 @@ impl Protocol for Connect {
                 break;
             }
         }
-        self.waiting.shrink_to((4 << 10).max(2 * self.waiting.len()));
+        self.waiting.shrink_to(2 * self.waiting.len());
         if let Err(refusal) = self.charge_buffers() {
             self.server.hub.close(&self.client, Farewell::Sent(refusal), batch);
         }
@@ -197,7 +201,7 @@ impl Protocol for Connect {
     }
 
     fn is_finished(&self) -> bool {
-        self.is_over || self.inner.is_finished()
+        self.is_over && !self.has_commands || self.inner.is_finished()
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -315,10 +315,12 @@ impl Protocol for Stream {
             self.last_sign = batch.now.instant;
             self.awaits_pong = false;
             match received {
-                Received::Nothing | Received::Message(_) => {}
-                Received::Reply(reply) => drop(batch.write(&self.client, 0, |out| out.extend(reply))),
-                Received::Close(reply) => {
-                    batch.write(&self.client, 0, |out| out.extend(reply));
+                Received::Nothing | Received::Message(..) => {}
+                Received::Ping(payload) => {
+                    batch.write(&self.client, 0, |out| websocket::push_pong(&payload, out));
+                }
+                Received::Close(close) => {
+                    close.send_last(&self.client);
                     self.is_over = true;
                     break;
                 }
@@ -358,6 +360,10 @@ impl Protocol for Stream {
     }
 
     fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
+        // Only a finished poll gets a close frame unasked: ntfy's Android app does not reconnect after one.
+        if self.kind.name == "ws" && self.is_poll && self.is_over && !self.decoder.is_closed() {
+            websocket::Close::NORMAL.send_last(&self.client);
+        }
         let reason = if self.is_over { "closed by client" } else { reason };
         self.server.hub.close(&self.client, Farewell::Left(reason), batch);
     }
