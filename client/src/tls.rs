@@ -13,6 +13,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
@@ -116,6 +117,20 @@ struct Verifier {
     stranger: OnceLock<Fingerprint>,
 }
 
+impl Verifier {
+    fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
+        let fingerprint = Fingerprint::of(certificate);
+        let is_accepted = |known: &Known| self.servers.iter().any(|(server, _)| known(server, fingerprint));
+        self.trust.fingerprints.contains(&fingerprint)
+            || self.trust.cluster.lock().contains(&fingerprint)
+            || self.trust.known.as_ref().is_some_and(is_accepted)
+    }
+}
+
+fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    Some(ParsedCertificate::try_from(certificate).ok()?.subject_public_key_info().to_vec())
+}
+
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -132,18 +147,17 @@ impl ServerCertVerifier for Verifier {
         if let Some(verified) = self.servers.iter().find_map(vouched) {
             return Ok(verified);
         }
-        let fingerprint = Fingerprint::of(certificate);
-        let is_known = self.trust.fingerprints.contains(&fingerprint)
-            || self.trust.cluster.lock().contains(&fingerprint)
-            || self
-                .trust
-                .known
-                .as_ref()
-                .is_some_and(|known| self.servers.iter().any(|(server, _)| known(server, fingerprint)));
-        if is_known {
+
+        // A hub that has reissued its certificate sends the earlier ones too. One of them counts only if it has the same key,
+        // whose possession the handshake proves.
+        let key = public_key(certificate);
+        let has_same_key = |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
+        if self.is_pinned(certificate)
+            || intermediates.iter().any(|earlier| has_same_key(earlier) && self.is_pinned(earlier))
+        {
             return Ok(ServerCertVerified::assertion());
         }
-        let _ = self.stranger.set(fingerprint);
+        let _ = self.stranger.set(Fingerprint::of(certificate));
         Err(CertificateError::UnknownIssuer.into())
     }
 

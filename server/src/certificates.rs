@@ -5,13 +5,15 @@ use crate::files::write_whole;
 use anyhow::{bail, Context};
 use hubbub_shared::fingerprint::Fingerprint;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, ServerConfig, WebPkiClientVerifier};
 use rustls::RootCertStore;
 use std::fs;
 use std::io::Read;
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,22 +110,77 @@ impl Files {
     }
 }
 
-/// The files of the server's self-signed certificate, which is made at the first call.
-pub fn self_signed(data_dir: &Path, server: &str, names: Vec<String>) -> anyhow::Result<Files> {
+/// Returns the files of the server's self-signed certificate, which the first call creates for `names` and `public_host`.
+///
+/// An existing certificate that lacks `public_host` is reissued for the same key. Its predecessors follow it in the chain, so
+/// that a client that has pinned one of their fingerprints can verify that the key is unchanged.
+pub fn self_signed(
+    data_dir: &Path,
+    server: &str,
+    mut names: Vec<String>,
+    public_host: Option<&str>,
+) -> anyhow::Result<Files> {
     let files =
         Files { certificate: data_dir.join(OWN_CERTIFICATE), key: data_dir.join(OWN_KEY), client_ca: None };
+    let write = |path: &Path, text: &[u8]| {
+        write_whole(path, text, 0o600).with_context(|| format!("cannot write {}", path.display()))
+    };
+    let public_host = public_host.and_then(|host| ServerName::try_from(host).ok());
+    names.extend(public_host.iter().map(|host| host.to_str().into_owned()));
+
     if !files.certificate.exists() {
-        let mut params = CertificateParams::new(names)?;
-        params.distinguished_name.push(DnType::CommonName, server);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = params.self_signed(&key)?;
+        let certificate = params(server, names)?.self_signed(&key)?;
         // The certificate comes last: it shows that both are there.
-        for (path, text) in [(&files.key, key.serialize_pem()), (&files.certificate, certificate.pem())] {
-            write_whole(path, text.as_bytes(), 0o600)
-                .with_context(|| format!("cannot write {}", path.display()))?;
+        write(&files.key, key.serialize_pem().as_bytes())?;
+        write(&files.certificate, certificate.pem().as_bytes())?;
+    } else if let Some(host) = public_host {
+        let current = certificates(&files.certificate)?.swap_remove(0);
+        let parsed = Certificate::from_der(&current)?;
+        let is_self_signed = parsed.tbs_certificate().issuer() == parsed.tbs_certificate().subject();
+        if !is_self_signed || verify_server_name(&ParsedCertificate::try_from(&current)?, &host).is_ok() {
+            return Ok(files);
         }
+
+        let host = host.to_str();
+        names.extend(host_names(&parsed));
+        let mut params = params(server, names)?;
+        // OpenSSL finds a trusted certificate by its subject, so each one in the file needs its own.
+        params.distinguished_name.push(DnType::OrganizationalUnitName, &*host);
+        let certificate = params.self_signed(&KeyPair::try_from(&private_key(&files.key)?)?)?;
+        write(&files.certificate, &[certificate.pem().into_bytes(), read(&files.certificate)?].concat())?;
+        log::warn!(
+            "reissued the self-signed certificate for {host}; hubbub still accepts its earlier fingerprint, but clients with \
+             a copy of {} need a new copy",
+            files.certificate.display()
+        );
     }
     Ok(files)
+}
+
+fn params(server: &str, mut names: Vec<String>) -> anyhow::Result<CertificateParams> {
+    names.sort();
+    names.dedup();
+    let mut params = CertificateParams::new(names)?;
+    params.distinguished_name.push(DnType::CommonName, server);
+    Ok(params)
+}
+
+/// Returns the DNS names and IP addresses for which a certificate is valid.
+fn host_names(certificate: &Certificate) -> Vec<String> {
+    let Ok(Some((_, names))) = certificate.tbs_certificate().get_extension::<SubjectAltName>() else {
+        return Vec::new();
+    };
+    let text = |name: &GeneralName| match name {
+        GeneralName::DnsName(name) => Some(name.to_string()),
+        GeneralName::IpAddress(octets) => {
+            let v4 = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from));
+            ip.ok().map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    names.0.iter().filter_map(text).collect()
 }
 
 /// The fingerprint of the certificate in a file.
@@ -209,7 +266,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn made(dir: &Path) -> Files {
-        self_signed(dir, "alpha", vec!["localhost".into(), "127.0.0.1".into()]).unwrap()
+        self_signed(dir, "alpha", vec!["localhost".into(), "127.0.0.1".into()], None).unwrap()
     }
 
     fn told(files: &Files) -> String {
@@ -228,6 +285,27 @@ mod tests {
         assert_eq!(fingerprint(&files.certificate).unwrap(), first.fingerprint);
         assert_eq!(fs::metadata(&files.key).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(name(&certificates(&files.certificate).unwrap()[0]).as_deref(), Some("alpha"));
+    }
+
+    #[test]
+    fn a_certificate_is_reissued_once_for_a_new_public_host_and_keeps_its_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let chain = |names: &[&str], host| {
+            let names = names.iter().map(ToString::to_string).collect();
+            let files = self_signed(dir.path(), "alpha", names, Some(host)).unwrap();
+            files.load().unwrap();
+            certificates(&files.certificate).unwrap()
+        };
+        let names = |chain: &[CertificateDer<'_>]| host_names(&Certificate::from_der(&chain[0]).unwrap());
+
+        let first = chain(&["::1"], "a.example.org");
+        assert_eq!(names(&first), ["::1", "a.example.org"]);
+        assert_eq!(chain(&["10.0.0.1"], "A.example.org"), first);
+
+        let second = chain(&[], "10.0.0.2");
+        assert_eq!(names(&second), ["10.0.0.2", "::1", "a.example.org"]);
+        assert_eq!(second[1..], first);
+        assert_eq!(chain(&[], "10.0.0.2"), second);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use hubbub_shared::legacy::System;
 use hubbub_shared::limits::MAX_NAME_BYTES;
 use hubbub_shared::run::RunFile;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -98,7 +98,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     tell_other_port("clients", client_addr, &taken, &running);
     let certificate = match &config.tls {
         None => None,
-        Some(tls) => Some(serve_tls(tls, &mut listener, &name, &data_dir)?),
+        Some(tls) => Some(serve_tls(tls, &mut listener, &name, config.web.host(), &data_dir)?),
     };
     let (mut others, mut ports) = (Vec::new(), BTreeMap::new());
     for &(protocol, addr) in &config.ports {
@@ -170,7 +170,13 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
 }
 
 /// Has a listener speak TLS too. Returns the file with the certificate.
-fn serve_tls(tls: &Tls, listener: &mut Listener, name: &str, data_dir: &Path) -> anyhow::Result<PathBuf> {
+fn serve_tls(
+    tls: &Tls,
+    listener: &mut Listener,
+    name: &str,
+    public_host: Option<&str>,
+    data_dir: &Path,
+) -> anyhow::Result<PathBuf> {
     let files = match &tls.files {
         Some(files) => files.clone(),
         None => {
@@ -182,9 +188,8 @@ fn serve_tls(tls: &Tls, listener: &mut Listener, name: &str, data_dir: &Path) ->
                 Ipv6Addr::LOCALHOST.into(),
             ];
             let names = ["localhost".to_owned(), host].into_iter().chain(addrs.map(|ip| ip.to_string()));
-            let names = names.collect::<BTreeSet<_>>().into_iter().collect();
-            let own =
-                certificates::self_signed(data_dir, name, names).context("cannot make a TLS certificate")?;
+            let own = certificates::self_signed(data_dir, name, names.collect(), public_host)
+                .context("cannot make a TLS certificate")?;
             Files { client_ca: tls.client_ca.clone(), ..own }
         }
     };

@@ -21,12 +21,19 @@ pub struct Web {
 }
 
 impl Web {
+    /// Returns the host of the base URL: a name, or an IP address without brackets.
+    pub fn host(&self) -> Option<&str> {
+        let (_, authority) = self.base_url.as_deref()?.split_once("://")?;
+        match authority.strip_prefix('[') {
+            Some(ipv6) => ipv6.split(']').next(),
+            None => authority.split(':').next(),
+        }
+    }
+
     /// Whether people on other machines are meant to reach the hub, whatever it listens on.
     pub fn is_public(&self) -> bool {
-        let host = self.base_url.as_deref().and_then(|url| url.split_once("://")).map(|(_, host)| host);
-        let name = host.map(|host| host.rsplit_once(':').map_or(host, |(name, _)| name));
-        name.is_some_and(|name| {
-            let addr = name.trim_matches(['[', ']']).parse::<IpAddr>();
+        self.host().is_some_and(|name| {
+            let addr = name.parse::<IpAddr>();
             name != "localhost" && !addr.is_ok_and(|addr| addr.is_loopback())
         })
     }
@@ -82,6 +89,15 @@ fn origin(text: &str) -> Parsed<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_host_has_no_port_and_no_brackets() {
+        for (url, host) in
+            [("https://a.org:8443", "a.org"), ("http://[::1]", "::1"), ("http://[::1]:80", "::1")]
+        {
+            assert_eq!(Web { base_url: Some(url.into()), ..Web::default() }.host(), Some(host));
+        }
+    }
 
     #[test]
     fn an_origin_has_a_scheme_and_no_path() {

@@ -25,6 +25,29 @@ fn a_server_keeps_the_certificate_that_it_made() {
 }
 
 #[test]
+fn a_pinned_fingerprint_survives_reissuing_but_not_another_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let start = |args: &[&str]| {
+        hub::builder().data_dir(folder.path()).args(["--tls", "self-signed", "--insecure"]).args(args.iter().copied()).start()
+    };
+    let pinned = fingerprint(&start(&[]));
+    let connect = |hub: &hubbub_tests::Hub| {
+        block_on(Options::new(format!("tls://{}", hub.addr())).fingerprint(pinned.parse().unwrap()).connect())
+    };
+
+    let reissued = start(&["--base-url", "https://hub.example.org:8443"]);
+    assert_ne!(fingerprint(&reissued), pinned);
+    connect(&reissued).unwrap();
+
+    // Anybody can append the pinned certificate to their own.
+    let (certificate, key) = Authority::new(folder.path(), "other").issue("impostor", &["localhost"]);
+    let chain = [fs::read(&certificate).unwrap(), fs::read(crate::own_certificate(&reissued)).unwrap()];
+    fs::write(&certificate, chain.concat()).unwrap();
+    let impostor = hub::builder().args(serving(&certificate, &key)).start();
+    assert!(matches!(connect(&impostor), Err(Error::Untrusted { .. })));
+}
+
+#[test]
 fn a_changed_certificate_is_used_for_new_connections() {
     let folder = tempfile::tempdir().unwrap();
     let (one, two) = (Authority::new(folder.path(), "one"), Authority::new(folder.path(), "two"));
