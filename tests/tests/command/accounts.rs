@@ -230,3 +230,24 @@ fn the_operator_learns_that_a_saved_login_limits_its_rights() {
     on_the_server(&hub, &["logout"], "").ok();
     on_the_server(&hub, &add, "").ok();
 }
+
+#[test]
+fn accounts_and_tokens_are_listed_as_far_as_the_login_allows() {
+    let (hub, home) = (team(), tempfile::tempdir().unwrap());
+    let admin = |args: &[&str]| on_the_server(&hub, args, "");
+    admin(&["token", "create", "ann", "--label", "cron"]).ok();
+    let token = admin(&["token", "create", "bob", "--label", "phone"]).ok().trim().to_owned();
+
+    assert_eq!(
+        admin(&["account", "list"]).ok(),
+        "ACCOUNT  ROLE   PASSWORD\nann      admin  yes\nbob      user   yes\n"
+    );
+    assert_eq!(admin(&["token", "list", "--json"]).json()[0]["tokens"].as_array().unwrap().len(), 2);
+    assert!(admin(&["token", "list", "nobody"]).failed(1).contains("nobody"));
+    for listed in
+        [admin(&["token", "list", "Bob"]), at(home.path(), &hub, &["token", "list", "--token", &token], "")]
+    {
+        let listed = listed.ok();
+        assert!(listed.contains("phone") && !listed.contains("cron") && !listed.contains(&token), "{listed}");
+    }
+}

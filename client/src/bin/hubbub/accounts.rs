@@ -5,6 +5,7 @@ use crate::connect::{Globals, Lost};
 use crate::exit::Failure;
 use crate::logins;
 use crate::output::{aside, Output};
+use crate::rights;
 use crate::secret;
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, TokenReply};
@@ -45,9 +46,16 @@ impl Globals {
     }
 }
 
-/// Add, change or delete accounts
+/// List, add, change or delete accounts
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
+    /// List the accounts
+    #[command(after_help = "\
+Examples:
+  hubbub account list
+
+Only admins see other accounts than their own. hubbub access also shows the rules.")]
+    List,
     /// Add an account
     #[command(after_help = "\
 Examples:
@@ -130,6 +138,7 @@ pub struct PasswordArgs {}
 /// `hubbub account`
 pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), Failure> {
     match command {
+        AccountCommand::List => rights::list_accounts(globals).await,
         AccountCommand::Add(args) => add(globals, args).await,
         AccountCommand::Change(args) => change(globals, args).await,
         AccountCommand::Delete(DeleteArgs { account }) => {
@@ -220,9 +229,20 @@ async fn password(globals: &Globals) -> Result<(), Failure> {
     out.flush()
 }
 
-/// Create or delete tokens, with which programs log in
+/// List, create or delete tokens, with which programs log in
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
+    /// List the tokens, without their secrets
+    #[command(after_help = "\
+Examples:
+  hubbub token list
+  hubbub token list deploy
+
+Only admins see the tokens of other accounts.")]
+    List {
+        /// List only the tokens of this account
+        account: Option<String>,
+    },
     /// Create a token, and print it
     #[command(after_help = "\
 Examples:
@@ -237,7 +257,7 @@ The hub cannot show a token again.")]
 Examples:
   hubbub token delete 3f9c01d2ab45
 
-hubbub access lists the ids.")]
+hubbub token list shows the ids.")]
     Delete(DeleteTokenArgs),
 }
 
@@ -272,6 +292,7 @@ pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failu
             let shown = if id.starts_with("tk_") { "the token" } else { &id };
             return globals.decide("token", asked, &format!("deleted {shown}")).await;
         }
+        TokenCommand::List { account } => return rights::list_tokens(globals, account.as_deref()).await,
         TokenCommand::Create(args) => args,
     };
     let asked = given([

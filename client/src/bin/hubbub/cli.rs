@@ -108,7 +108,7 @@ pub enum Command {
     Allow(accounts::AllowArgs),
     /// Close something to somebody
     Deny(accounts::DenyArgs),
-    /// Add, change or delete accounts
+    /// List, add, change or delete accounts
     #[command(
         subcommand,
         after_help = "\
@@ -118,7 +118,7 @@ Examples:
   hubbub account password"
     )]
     Account(accounts::AccountCommand),
-    /// Create or delete tokens, with which programs log in
+    /// List, create or delete tokens, with which programs log in
     #[command(
         subcommand,
         after_help = "\
@@ -215,7 +215,7 @@ const SHARED: [(&str, &str); 11] = [
     ("servers, stats", "List the servers of the cluster, or show one's counters"),
     ("login, logout", "Log in to a hub for all later commands, or forget that"),
     ("allow, deny", "Say what somebody may do, or may not"),
-    ("account, token", "Add, change or delete accounts, and tokens for programs"),
+    ("account, token", "Manage accounts, and tokens for programs"),
     ("kick, ban, unban", "Close somebody's connections, or keep somebody out"),
     ("ping, bench", "Measure round trips to the server, or its throughput"),
     ("import, mqtt", "Import exported messages, or manage MQTT's stored state"),

@@ -1,4 +1,4 @@
-//! `hubbub access`: who may do what, and by which rule.
+//! `hubbub access`, `account list` and `token list`: who may do what, and by which rule.
 
 use crate::connect::{read, Globals};
 use crate::exit::{Exit, Failure};
@@ -7,10 +7,10 @@ use crate::schedules::in_words;
 use crate::style::Style;
 use crate::table::{Side, Table};
 use clap::Args;
-use hubbub_client::reply::{AccessReply, DecisionReply};
+use hubbub_client::reply::{AccessReply, DecisionReply, TokenInfo};
 use hubbub_shared::encoding::escape::shown;
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{json, Value};
 
 /// Show who may do what
 #[derive(Debug, Args)]
@@ -77,6 +77,17 @@ fn tables(list: &AccessReply, style: Style) -> String {
     if everyone.is_empty() {
         who.row(["everyone", "none", ">", "log in first"].map(str::to_owned));
     }
+    let mut bans = Table::new(&[("BANNED", Side::Left), ("UNTIL", Side::Left), ("REASON", Side::Left)]);
+    for ban in &list.bans {
+        let until = ban.until.as_deref().map_or_else(|| "hubbub unban".to_owned(), in_words);
+        bans.row([ban.whom.clone(), until, ban.reason.clone()]);
+    }
+    let tables = [who, token_table(&list.tokens), bans].map(|table| table.render(style));
+    let tables: Vec<String> = tables.into_iter().filter(|table| !table.is_empty()).collect();
+    tables.join("\n")
+}
+
+fn token_table(list: &[TokenInfo]) -> Table {
     let mut tokens = Table::new(&[
         ("TOKEN", Side::Left),
         ("OF", Side::Left),
@@ -85,20 +96,51 @@ fn tables(list: &AccessReply, style: Style) -> String {
         ("LAST USED", Side::Left),
         ("ENDS", Side::Left),
     ]);
-    for token in &list.tokens {
+    for token in list {
         let can: Vec<String> = token.can.iter().flatten().map(ToString::to_string).collect();
         let time = |at: &Option<String>| at.as_deref().map_or_else(|| "never".to_owned(), in_words);
         let (used, ends) = (time(&token.used_at), time(&token.expires_at));
         tokens.row([token.id.clone(), token.account.clone(), token.label.clone(), can.join(" "), used, ends]);
     }
-    let mut bans = Table::new(&[("BANNED", Side::Left), ("UNTIL", Side::Left), ("REASON", Side::Left)]);
-    for ban in &list.bans {
-        let until = ban.until.as_deref().map_or_else(|| "hubbub unban".to_owned(), in_words);
-        bans.row([ban.whom.clone(), until, ban.reason.clone()]);
+    tokens
+}
+
+/// `hubbub account list`
+pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
+    let accounts = read_access(globals).await?.accounts;
+    let mut table = Table::new(&[("ACCOUNT", Side::Left), ("ROLE", Side::Left), ("PASSWORD", Side::Left)]);
+    for account in &accounts {
+        let password = if account.password { "yes" } else { "no" };
+        table.row([account.name.clone(), account.role.clone(), password.to_owned()]);
     }
-    let tables = [who, tokens, bans].map(|table| table.render(style));
-    let tables: Vec<String> = tables.into_iter().filter(|table| !table.is_empty()).collect();
-    tables.join("\n")
+    print(globals, &json!({ "accounts": accounts }), &table)
+}
+
+/// `hubbub token list`
+pub async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(), Failure> {
+    let AccessReply { accounts, mut tokens, .. } = read_access(globals).await?;
+    if let Some(name) = account {
+        if !accounts.iter().any(|account| account.name.eq_ignore_ascii_case(name)) {
+            let message = format!("{} is not among your accounts; see hubbub account list", shown(name));
+            return Err(Failure::new(Exit::Refused, message));
+        }
+        tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
+    }
+    print(globals, &json!({ "tokens": tokens }), &token_table(&tokens))
+}
+
+async fn read_access(globals: &Globals) -> Result<AccessReply, Failure> {
+    let client = globals.connect_as_admin().await?;
+    let reply = client.command("access", ()).await?;
+    let _ = client.close().await;
+    Ok(reply)
+}
+
+fn print(globals: &Globals, json: &Value, table: &Table) -> Result<(), Failure> {
+    let mut out = Output::new();
+    let text = if globals.json { format!("{json}\n") } else { table.render(out.style) };
+    out.text(&text)?;
+    out.flush()
 }
 
 #[cfg(test)]
