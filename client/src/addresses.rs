@@ -14,6 +14,14 @@ const MAX_BYTES: usize = 259;
 
 /// How an address begins at which TLS is spoken.
 pub(crate) const TLS: &str = "tls://";
+/// The schemes of addresses at which the protocol is spoken over a WebSocket.
+pub(crate) const HTTP: &str = "http://";
+pub(crate) const HTTPS: &str = "https://";
+
+/// Returns whether an address is reached over a WebSocket.
+pub(crate) fn is_http(addr: &str) -> bool {
+    addr.starts_with(HTTP) || addr.starts_with(HTTPS)
+}
 
 /// Turns addresses that a hub sent, which say nothing of TLS, into those for a client that uses it. It never goes on
 /// without.

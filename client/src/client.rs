@@ -3,6 +3,7 @@
 
 use crate::error::Error;
 use crate::events::Events;
+use crate::http;
 use crate::line::{self, LastKeys, Line};
 use crate::login::{Login, Who};
 use crate::options::Options;
@@ -19,6 +20,7 @@ use futures::channel::oneshot;
 use futures::pin_mut;
 use hubbub_shared::encoding::json;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::notification::Attachment;
 use hubbub_shared::reply::{HelloReply, MsgReply, NameReply, PublishedReply, RequestReply};
 use hubbub_shared::{Code, Op, Refusal, Verb};
 use parking_lot::Mutex;
@@ -149,6 +151,19 @@ impl Client {
     /// The local and the peer address of the socket of the current connection, or of the last one.
     pub fn socket_addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
         self.session(|session| session.socket_addrs)
+    }
+
+    /// Stores a file on the hub for a message to `channel`, and returns what belongs in that message's `attachment` header, as
+    /// JSON. This is an HTTP request to the current hub, with the login of the client's [`Options`].
+    ///
+    /// # Errors
+    /// [`Error::Refused`] without the right to publish there, or if the file is too large; [`Error::Connect`] or
+    /// [`Error::Timeout`] if the request fails. It is not retried.
+    pub async fn upload(&self, channel: &str, name: &str, content: &[u8]) -> Result<Attachment, Error> {
+        let (addr, options) = (self.addr(), &self.handle.shared.options);
+        let after = options.command_timeout;
+        let uploaded = rt::within(after, http::upload(&addr, options, channel, name, content)).await;
+        uploaded.unwrap_or_else(|| Err(Error::Timeout { what: "the upload".to_owned(), after }))
     }
 
     /// Sends any command that needs no state in this library. `args` is an object with its arguments, or `()` for

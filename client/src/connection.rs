@@ -5,6 +5,7 @@
 use crate::addresses;
 use crate::client::Shared;
 use crate::error::Error;
+use crate::http;
 use crate::line::{self, Line, Wants};
 use crate::login::{Login, Who};
 use crate::options::Options;
@@ -12,6 +13,7 @@ use crate::outgoing::{Adoption, Outgoing};
 use crate::rt;
 use crate::session::{Effects, Session};
 use crate::tls::{self, Stream};
+use crate::websocket::WebSocket;
 use futures::{pin_mut, select_biased, AsyncReadExt, AsyncWriteExt, FutureExt};
 use hubbub_shared::event::{Closing, Event, Incoming};
 use hubbub_shared::reply::HelloReply;
@@ -89,11 +91,19 @@ impl Failed {
     /// The hub refused. Its closing event, if any, may name other servers.
     fn refused(refusal: Refusal, closing: Option<Closing>, options: &Options) -> Self {
         let (retry_ms, mut elsewhere) = closing.map(|c| (c.retry_ms, c.elsewhere)).unwrap_or_default();
-        if options.is_encrypted() {
-            addresses::encrypted(&mut elsewhere);
-        }
+        options.adapt(&mut elsewhere);
         Failed { why: Error::Refused(refusal), retry_ms, elsewhere: addresses::usable(&elsewhere) }
     }
+}
+
+/// Opens a stream of lines to a hub, over the transport that the address names.
+async fn connect(addr: &str, options: &Options) -> Result<Stream, Error> {
+    let socket = tls::connect_socket(addr, &options.servers, &options.trust).await?;
+    if !addresses::is_http(addr) {
+        return Ok(socket);
+    }
+    let unread = http::upgrade(&socket, addr).await?;
+    Ok(Stream::WebSocket(Box::new(WebSocket::new(socket, unread))))
 }
 
 impl Connection {
@@ -147,7 +157,7 @@ impl Connection {
 }
 
 async fn greet(addr: &str, who: Who<'_>, options: &Options, follow: bool) -> Result<Connection, Failed> {
-    let stream = tls::connect(addr, options).await?;
+    let stream = connect(addr, options).await?;
     let (mut lines, mut early) = (Lines::default(), Vec::new());
     let mut hello = handshake(addr, &stream, &mut lines, &mut early, who, options, follow).await?;
 
@@ -199,9 +209,7 @@ async fn handshake(
                     let mut hello: HelloReply = serde_json::from_str(ok.get())
                         .map_err(|why| Error::BadReply(format!("hello: {why}")))?;
                     hello.servers.truncate(addresses::MAX_ADDRESSES);
-                    if options.is_encrypted() {
-                        addresses::encrypted(&mut hello.servers);
-                    }
+                    options.adapt(&mut hello.servers);
                     if matches!(stream, Stream::Tls(_)) {
                         options.trust.learn(&hello.fingerprints);
                     }
@@ -324,9 +332,7 @@ fn take_in(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<End> {
     }
     let closing = effects.closing?;
     let Closing { why: refusal, retry_ms, mut elsewhere, .. } = closing;
-    if shared.options.is_encrypted() {
-        addresses::encrypted(&mut elsewhere);
-    }
+    shared.options.adapt(&mut elsewhere);
     let why = format!("{}: {}", refusal.code, refusal.message);
     let revocation = Some(refusal).filter(|refusal| refusal.code == Code::NotAllowed);
     Some(End { why, revocation, retry_ms, elsewhere })

@@ -44,6 +44,7 @@ mod connection;
 mod error;
 mod events;
 mod gaps;
+mod http;
 mod jobs;
 mod keeper;
 mod line;
@@ -62,6 +63,7 @@ mod since;
 mod subscription;
 mod terms;
 mod tls;
+mod websocket;
 
 pub use backoff::Backoff;
 pub use client::Client;

@@ -1,6 +1,6 @@
 //! How to connect: every setting with its default, its unit, and what extreme values cause.
 
-use crate::addresses::{has_port, TLS};
+use crate::addresses::{self, has_port, is_http, TLS};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::connection::LOOKS;
@@ -54,7 +54,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Connects to one address, `HOST:PORT`, or `tls://HOST:PORT` for an encrypted connection. All other settings have their defaults.
+    /// Connects to one address, `HOST:PORT`, or `tls://HOST:PORT` for an encrypted connection. `https://HOST:PORT` and
+    /// `http://HOST:PORT` connect over a WebSocket, which passes HTTP proxies. All other settings have their defaults.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             servers: vec![addr.into()],
@@ -119,9 +120,14 @@ impl Options {
         Ok(self)
     }
 
-    /// Whether the connection is encrypted. If one of the given addresses is, so are all that a hub sends.
-    pub(crate) fn is_encrypted(&self) -> bool {
-        self.servers.iter().any(|server| server.starts_with(TLS))
+    /// Adapts the addresses that a hub sent to the configured ones. If one of those uses TLS, all do. Behind an HTTP address
+    /// they are dropped: they would bypass the proxy and its encryption.
+    pub(crate) fn adapt(&self, sent: &mut Vec<String>) {
+        if self.servers.iter().any(|server| is_http(server)) {
+            sent.clear();
+        } else if self.servers.iter().any(|server| server.starts_with(TLS)) {
+            addresses::encrypted(sent);
+        }
     }
 
     /// The client's name. Without one, the hub assigns `anon-…`.

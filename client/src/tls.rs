@@ -1,10 +1,10 @@
 //! Encrypted connections: which servers are trusted, the handshake, and a stream that is either plain or encrypted.
-//! [`crate::connection`] connects through [`connect`]. It knows nothing of what is said.
+//! [`crate::connection`] connects through [`connect_socket`]. It knows nothing of what is said.
 
-use crate::addresses::{MAX_ADDRESSES, TLS};
+use crate::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::error::Error;
-use crate::options::Options;
 use crate::rt::{self, TcpStream};
+use crate::websocket::WebSocket;
 use futures::{AsyncRead, AsyncWrite, FutureExt};
 use hubbub_shared::{Fingerprint, Refusal};
 use parking_lot::Mutex;
@@ -192,11 +192,24 @@ fn named(addr: &str) -> Option<(String, ServerName<'static>)> {
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
 }
 
-/// Connects to an address, over TLS if it begins with `tls://`.
-pub(crate) async fn connect(given: &str, options: &Options) -> Result<Stream, Error> {
+/// Returns the `HOST:PORT` of an address that requires TLS.
+fn encrypted_host(addr: &str) -> Option<&str> {
+    addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS))
+}
+
+/// Connects to an address, over TLS if it begins with `tls://` or `https://`. It performs no WebSocket handshake.
+/// A certificate may also be that of one of the `configured` addresses.
+pub(crate) async fn connect_socket(
+    given: &str,
+    configured: &[String],
+    trust: &Trust,
+) -> Result<Stream, Error> {
     let failed = |source: io::Error| Error::Connect { addr: given.to_owned(), source };
-    let Some(addr) = given.strip_prefix(TLS) else {
-        return rt::connect(given).await.map(Stream::Plain).map_err(failed);
+    let Some(addr) = encrypted_host(given) else {
+        return rt::connect(given.strip_prefix(HTTP).unwrap_or(given))
+            .await
+            .map(Stream::Plain)
+            .map_err(failed);
     };
     let server = named(addr).ok_or_else(|| Error::BadArgument(format!("{addr} has no valid host name")))?;
     let name = server.1.clone();
@@ -204,17 +217,17 @@ pub(crate) async fn connect(given: &str, options: &Options) -> Result<Stream, Er
         let found = rt::unblock(system).await;
         base().system.get_or_init(|| found);
     }
-    let others = options.servers.iter().filter_map(|other| named(other.strip_prefix(TLS)?));
+    let others = configured.iter().filter_map(|other| named(encrypted_host(other)?));
     let verifier = Arc::new(Verifier {
         servers: std::iter::once(server).chain(others).collect(),
-        trust: options.trust.clone(),
+        trust: trust.clone(),
         stranger: OnceLock::new(),
     });
     let config = || {
         let builder = ClientConfig::builder_with_provider(base().provider.clone());
         let builder = builder.with_safe_default_protocol_versions()?.dangerous();
         let builder = builder.with_custom_certificate_verifier(verifier.clone());
-        let config = match options.trust.identity.as_deref() {
+        let config = match trust.identity.as_deref() {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => builder.with_client_auth_cert(chain.clone(), key.clone_key())?,
         };
@@ -241,6 +254,7 @@ pub(crate) async fn connect(given: &str, options: &Options) -> Result<Stream, Er
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<Encrypted>),
+    WebSocket(Box<WebSocket>),
 }
 
 impl Stream {
@@ -248,6 +262,7 @@ impl Stream {
         match self {
             Stream::Plain(tcp) => tcp,
             Stream::Tls(stream) => &stream.tcp,
+            Stream::WebSocket(stream) => stream.socket.tcp(),
         }
     }
 
@@ -258,6 +273,9 @@ impl Stream {
 
     /// Says that nothing more will be written.
     pub(crate) fn end(&self) {
+        if let Stream::WebSocket(stream) = self {
+            return stream.close();
+        }
         if let Stream::Tls(stream) = self {
             stream.session.lock().tls.send_close_notify();
             // If the socket takes nothing more, the end of the connection says the same.
@@ -276,6 +294,7 @@ impl AsyncRead for &Stream {
         match *self {
             Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_read(context, room),
             Stream::Tls(stream) => stream.poll_read(context, room),
+            Stream::WebSocket(stream) => stream.poll_read(context, room),
         }
     }
 }
@@ -285,6 +304,7 @@ impl AsyncWrite for &Stream {
         match *self {
             Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(context, bytes),
             Stream::Tls(stream) => stream.poll_write(context, bytes),
+            Stream::WebSocket(stream) => stream.poll_write(context, bytes),
         }
     }
 
@@ -292,6 +312,7 @@ impl AsyncWrite for &Stream {
         match *self {
             Stream::Plain(_) => Poll::Ready(Ok(())),
             Stream::Tls(stream) => stream.poll_send(context),
+            Stream::WebSocket(stream) => stream.poll_flush(context),
         }
     }
 

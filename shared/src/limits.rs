@@ -115,6 +115,8 @@ pub const MAX_ONCE_ANSWERS: usize = 16 << 20;
 /// Bytes of pending requests with a key whose clients have gone. A guess. Beyond that, the oldest end, and a repeated one is
 /// made again.
 pub const MAX_REQUESTS_LEFT: u64 = 16 << 20;
+/// The maximum size of an attachment in bytes.
+pub const MAX_FILE: usize = 16 << 20;
 /// How far ahead a message may be scheduled. A guess: a year; over it: `bad-argument`.
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
 /// Bytes of the key of a schedule; over it: `bad-argument`. The length of ntfy's sequence ids.

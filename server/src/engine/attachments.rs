@@ -14,8 +14,6 @@ use std::time::{Duration, Instant};
 
 pub use hubbub_store::repository::attachment::Stored;
 
-/// The maximum size of an attachment in bytes.
-pub const MAX_FILE: usize = 16 << 20;
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
 /// The bytes that an attachment is charged at least: one database page.

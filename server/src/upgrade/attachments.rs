@@ -1,9 +1,10 @@
 //! Imports the directory `files`, in which earlier versions stored attachments.
 
-use crate::engine::attachments::{self, MAX_FILE, MIN_CHARGE, RETENTION_MS};
+use crate::engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use anyhow::Context;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
+use hubbub_shared::limits::MAX_FILE;
 use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
 use hubbub_store::{Database, Durability, Error, Sql};
 use std::collections::HashMap;

@@ -251,3 +251,56 @@ fn accounts_and_tokens_are_listed_as_far_as_the_login_allows() {
         assert!(listed.contains("phone") && !listed.contains("cron") && !listed.contains(&token), "{listed}");
     }
 }
+
+#[test]
+fn a_login_at_an_https_address_becomes_the_default_until_the_logout() {
+    let hub = hub::builder().args(["--tls", "self-signed", "--http", "127.0.0.1:0"]).start();
+    on_the_server(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |args: &[&str]| {
+        let mut command = hubbub_command();
+        command.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path().join("config")).args(args);
+        Program::start(command)
+    };
+    let url = format!("https://{}", hub.port("http"));
+
+    let untrusted = ann(&["login", &url]).finish();
+    let (_, advice) = untrusted.failed(3).split_once(&format!("--server {url} --fingerprint ")).unwrap();
+    let mut login = ann(&["login", &format!("{url}/"), "--fingerprint", advice.split(' ').next().unwrap()]);
+    login.feed(format!("ann\n{PASSWORD}\n"));
+    login.finish().ok();
+
+    let whois = ann(&["whois"]).finish();
+    assert!(whois.ok().contains("account:      ann") && whois.stdout.contains("websocket"), "{whois:?}");
+    // Longer than the buffers for reading and writing.
+    let long = "é".repeat(30_000);
+    ann(&["pub", "ops", &long, "--count", "5"]).finish().ok();
+    assert_eq!(ann(&["history", "ops", "--json"]).finish().ok().matches(&long).count(), 5);
+    let file = home.path().join("config/hubbub/default_server");
+    ann(&["pub", "ops", "--file", file.to_str().unwrap()]).finish().ok();
+    assert!(ann(&["whois", "--server", "127.0.0.1:1"]).finish().failed(3).contains("127.0.0.1:1"));
+
+    ann(&["logout"]).finish().ok();
+    assert!(!file.exists());
+}
+
+#[test]
+fn pub_attaches_a_file_if_the_channel_is_writable() {
+    let (hub, home) = (team(), tempfile::tempdir().unwrap());
+    let path = home.path().join("tür & tor.txt");
+    std::fs::write(&path, "knock ".repeat(200_000)).unwrap();
+    let publish = |channel| ["pub", channel, "--file", path.to_str().unwrap()];
+    at(home.path(), &hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
+
+    assert!(at(home.path(), &hub, &publish("secret"), "").failed(1).contains("not-allowed"));
+    on_the_server(&hub, &publish("secret"), "").ok();
+    at(home.path(), &hub, &publish("team.door"), "").ok();
+
+    on_the_server(&hub, &["allow", "everyone", "team.door", "read"], "").ok();
+    let message = hub.stream("/team.door/json?poll=1", &[]).line().unwrap();
+    let message: serde_json::Value = serde_json::from_str(&message).unwrap();
+    assert_eq!(message["message"], "tür & tor.txt");
+    assert_eq!(message["attachment"]["name"], "tür & tor.txt");
+    let (_, name) = message["attachment"]["url"].as_str().unwrap().rsplit_once('/').unwrap();
+    assert!(hub.http(&format!("GET /file/{name}"), &[], "").body == std::fs::read_to_string(&path).unwrap());
+}

@@ -28,7 +28,11 @@ fn a_server_keeps_the_certificate_that_it_made() {
 fn a_pinned_fingerprint_survives_reissuing_but_not_another_key() {
     let folder = tempfile::tempdir().unwrap();
     let start = |args: &[&str]| {
-        hub::builder().data_dir(folder.path()).args(["--tls", "self-signed", "--insecure"]).args(args.iter().copied()).start()
+        hub::builder()
+            .data_dir(folder.path())
+            .args(["--tls", "self-signed", "--insecure"])
+            .args(args.iter().copied())
+            .start()
     };
     let pinned = fingerprint(&start(&[]));
     let connect = |hub: &hubbub_tests::Hub| {

@@ -4,10 +4,11 @@ use crate::connect::Globals;
 use crate::exit::{self, Exit, Failure};
 use crate::legacy::Legacy;
 use crate::{
-    accounts, bench, docs, drain, facts, legacy, lists, login, message, mqtt, ping, publish, rights,
+    accounts, bench, docs, drain, facts, legacy, lists, login, logins, message, mqtt, ping, publish, rights,
     schedules, serve, subscribe, terminal, transfer, words,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
 
@@ -336,7 +337,12 @@ fn read(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<
     fn without_help(command: clap::Command) -> clap::Command {
         command.arg_required_else_help(false).mut_subcommands(without_help)
     }
-    Cli::from_arg_matches(&without_help(Cli::command()).try_get_matches_from(words)?)
+    let matches = without_help(Cli::command()).try_get_matches_from(words)?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    if matches.value_source("server") == Some(ValueSource::DefaultValue) {
+        cli.globals.server = logins::default_server().unwrap_or(cli.globals.server);
+    }
+    Ok(cli)
 }
 
 /// What may stand where nothing stands.

@@ -30,7 +30,8 @@ const PORT: u16 = 7411;
 pub struct Globals {
     /// The hub's address, or several, separated by commas
     ///
-    /// Of several, the first that answers counts. One that begins with tls:// is connected to over TLS
+    /// Of several, the first that answers counts. tls://HOST is connected to over TLS, and https://HOST over a WebSocket. After
+    /// hubbub login SERVER, that server is the default
     #[arg(long, short = 's', env = "HUBBUB_SERVER", default_value = "127.0.0.1:7411", value_name = "ADDR")]
     #[arg(global = true, hide_env_values = true)]
     pub server: String,
@@ -59,7 +60,7 @@ pub struct Globals {
     #[arg(long, env = "HUBBUB_TOKEN", global = true, value_name = "TOKEN", hide_short_help = true)]
     #[arg(hide_env_values = true)]
     pub token: Option<String>,
-    /// The fingerprint of the hub's certificate, for tls:// if no authority vouches for it. It is remembered
+    /// The fingerprint of the hub's certificate, for TLS if no authority vouches for it. It is remembered
     #[arg(
         long,
         env = "HUBBUB_FINGERPRINT",
@@ -104,7 +105,7 @@ impl Globals {
         loop {
             match options.clone().connect().await {
                 Ok(client) => return Ok(client),
-                Err(error) if known::ask(&error)? => {}
+                Err(error) if known::ask(&error, &self.server)? => {}
                 Err(error) => return Err(self.explain(error)),
             }
         }
@@ -164,8 +165,12 @@ impl Globals {
     /// Says what to do next where rights are missing.
     pub fn advise(&self, mut failure: Failure) -> Failure {
         let Some(said) = failure.message.strip_prefix("not-allowed: ") else { return failure };
-        let server =
-            if self.server == DEFAULT_CLIENT_ADDR { String::new() } else { format!(" {}", self.server) };
+        let default = logins::default_server();
+        let server = if self.server == default.as_deref().unwrap_or(DEFAULT_CLIENT_ADDR) {
+            String::new()
+        } else {
+            format!(" {}", self.server)
+        };
         let advice = match &self.token {
             Some(_) if said.contains("that token") => "it came from --token or HUBBUB_TOKEN".to_owned(),
             None if said.contains("that token") => {
@@ -313,10 +318,19 @@ impl Globals {
 
 /// A list of addresses, each with a port: the hub's default port where none is given.
 fn with_ports(servers: &str) -> String {
-    let with_port = |addr: &str| match addr.strip_prefix("tls://") {
-        _ if addr.is_empty() => String::new(),
-        Some(addr) => format!("tls://{}", with_port(addr.trim_end_matches('/'), PORT)),
-        None => with_port(addr, PORT),
+    let with_port = |addr: &str| {
+        if addr.is_empty() {
+            return String::new();
+        }
+        for (scheme, port) in [("tls://", PORT), ("https://", 443), ("http://", 80)] {
+            // A URL from a browser's address bar may have a channel as its path.
+            if let Some(authority) =
+                addr.strip_prefix(scheme).and_then(|rest| rest.split(['/', '?', '#']).next())
+            {
+                return format!("{scheme}{}", with_port(authority, port));
+            }
+        }
+        with_port(addr, PORT)
     };
     servers.split(',').map(|addr| with_port(addr.trim())).collect::<Vec<_>>().join(",")
 }
@@ -380,6 +394,10 @@ mod tests {
     fn a_port_is_added_where_none_is_given() {
         assert_eq!(with_ports("alpha, beta:1,[::1]:2"), "alpha:7411,beta:1,[::1]:2");
         assert_eq!(with_ports(""), "");
+        assert_eq!(
+            with_ports("https://a/ops,http://a,https://a:1/"),
+            "https://a:443,http://a:80,https://a:1"
+        );
         assert_eq!(
             with_ports("tls://alpha,tls://[::1]/,tls://b:1"),
             "tls://alpha:7411,tls://[::1]:7411,tls://b:1"

@@ -59,10 +59,11 @@ pub fn is_known(addr: &str, fingerprint: Fingerprint, given: Option<Fingerprint>
 }
 
 /// Asks the user about an unknown certificate, if that is why there is no connection. Returns whether to try again.
-pub fn ask(error: &Error) -> Result<bool, Failure> {
+pub fn ask(error: &Error, servers: &str) -> Result<bool, Failure> {
     let Error::Untrusted { addr, fingerprint } = error else { return Ok(false) };
     let addr = shown(addr);
-    let command = format!("hubbub --server tls://{addr} --fingerprint {fingerprint} ping --count 1");
+    let scheme = if servers.contains("https://") { "https" } else { "tls" };
+    let command = format!("hubbub --server {scheme}://{addr} --fingerprint {fingerprint} ping --count 1");
     if let Some(before) = find(&addr) {
         let message = format!(
             "THE CERTIFICATE OF {addr} HAS CHANGED, and somebody may be listening in.\n\

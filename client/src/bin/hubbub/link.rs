@@ -59,7 +59,7 @@ impl Link {
                 }
                 Err(error) => error,
             };
-            if known::ask(&error)? {
+            if known::ask(&error, &globals.server)? {
                 continue;
             }
             let may_pass = match &error {

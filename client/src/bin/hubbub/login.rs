@@ -16,13 +16,14 @@ use serde_json::{json, Value};
 #[command(after_help = "\
 Examples:
   hubbub login
-  hubbub login hub.example.org
+  hubbub login https://hub.example.org
+  hubbub login tls://hub.example.org
   hubbub login --with-token < token
 
 This asks for your name and password, or reads them from standard input, one a line. What is saved is not the \
 password but a new token, in logins.json in the configuration folder. Scripts can set HUBBUB_TOKEN instead.")]
 pub struct LoginArgs {
-    /// The hub's address [default: that of --server]
+    /// The hub's address, which later commands use until you log out [default: that of --server]
     #[arg(value_name = "SERVER")]
     hub: Option<String>,
     /// Log in with a token instead; it is read from standard input
@@ -75,11 +76,14 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         // The one of an earlier login is of no use any more, and perhaps ended long ago.
         let _ = give_up(&globals, &before).await;
     }
-    if is_named && std::env::var("HUBBUB_SERVER").ok().is_none_or(|default| default != globals.server) {
-        aside(&format!(
-            "use it with --server {0}, or set HUBBUB_SERVER={0} for all commands",
-            globals.server
-        ));
+    if is_named {
+        logins::set_default_server(Some(&globals.server))?;
+        aside(&match std::env::var("HUBBUB_SERVER") {
+            Ok(other) if other != globals.server => {
+                format!("commands go to {other} as long as HUBBUB_SERVER is set")
+            }
+            _ => format!("commands go to {} from now on; --server names another hub", globals.server),
+        });
     }
     Ok(())
 }
@@ -149,6 +153,11 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     };
     let given_up = give_up(&globals, &login).await;
     logins::keep(&addresses, None)?;
+    if logins::default_server()
+        .is_some_and(|default| globals.addresses(Some(&default)).join(",") == addresses)
+    {
+        logins::set_default_server(None)?;
+    }
     let mut out = Output::new();
     out.text(&format!("{} is logged out\n", shown(&login.account)))?;
     out.flush()?;

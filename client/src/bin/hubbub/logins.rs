@@ -11,6 +11,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 const FILE: &str = "logins.json";
+/// The file with the address that was last named to `hubbub login`.
+const DEFAULT_SERVER: &str = "default_server";
 
 /// One login. Has no `Debug`, so that the token is not shown by accident.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,22 @@ pub fn keep(servers: &str, login: Option<&Saved>) -> Result<(), Failure> {
     let missing = || Failure::local("there is no folder for logins: neither XDG_CONFIG_HOME nor HOME is set");
     let folder = config_folder().ok_or_else(missing)?;
     change(&folder, servers, login).map_err(|why| cannot("write", &folder, &why))
+}
+
+/// Returns the server for commands that name none, if a login has set one.
+pub fn default_server() -> Option<String> {
+    let text = std::fs::read_to_string(config_folder()?.join(DEFAULT_SERVER)).ok()?;
+    Some(text.trim().to_owned()).filter(|server| !server.is_empty())
+}
+
+/// Sets or clears the server for commands that name none. The configuration folder must exist, as it does after [`keep`].
+pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
+    let Some(path) = config_folder().map(|folder| folder.join(DEFAULT_SERVER)) else { return Ok(()) };
+    let changed = match server {
+        Some(server) => replace_synced(&path, format!("{server}\n").as_bytes()),
+        None => std::fs::remove_file(&path),
+    };
+    changed.map_err(|why| Failure::local(format!("cannot write {}: {why}", path.display())))
 }
 
 fn cannot(what: &str, folder: &Path, why: &io::Error) -> Failure {

@@ -20,11 +20,14 @@ use chrono::Utc;
 use clap::builder::TypedValueParser;
 use clap::Args;
 use futures::FutureExt;
+use hubbub_shared::limits::MAX_FILE;
 use hubbub_shared::notification::{self, PRIORITIES};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use std::io::IsTerminal;
+use std::fs::File;
+use std::io::{IsTerminal, Read};
 use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Messages between two looks at whether the hub is content. A guess: few enough that a refusal
@@ -38,6 +41,7 @@ Examples:
   hubbub pub ops 'Build 512 failed'
   hubbub pub ops 'Disk is full' --title db1 --priority high --tag disk
   hubbub pub ops --header build=512 --json '{\"state\":\"failed\"}'
+  hubbub pub door 'Somebody is there' --file door.jpg
   hubbub pub ops standup --at 9:30
   hubbub pub ops 'no backup' --in 25h --schedule-key backup     (postpones it)
   hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
@@ -57,6 +61,9 @@ pub struct PubArgs {
     /// Add a header; can be repeated
     #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| header(&text)))]
     headers: Vec<(String, String)>,
+    /// Attach a file. Without TEXT, the message is its name
+    #[arg(long, value_name = "PATH")]
+    file: Option<PathBuf>,
     /// The channel for replies
     #[arg(long, value_name = "CHANNEL")]
     reply: Option<String>,
@@ -154,6 +161,9 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
         return Err(Failure::local("--template is for TEXT; standard input is published as it is"));
     }
     if args.text == ["-"] {
+        if args.file.is_some() {
+            return Err(Failure::local("--file is for one message, not for the lines of standard input"));
+        }
         if args.count.is_some() {
             return Err(Failure::local("--count is for TEXT; with - each line is one message"));
         }
@@ -164,11 +174,37 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
         }
         return publish_lines(globals, &args).await;
     }
-    let text = match args.text.as_slice() {
-        [] => whole_stdin()?,
-        words => words.join(" "),
+    let text = match (args.text.as_slice(), &args.file) {
+        ([], None) => whole_stdin()?,
+        ([], Some(path)) if globals.json => serde_json::json!(file_name(path)).to_string(),
+        ([], Some(path)) => file_name(path),
+        (words, _) => words.join(" "),
     };
-    publish_text(globals, &args, &text, expand).await
+    publish_text(globals, args, &text, expand).await
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Stores a file on the hub, and returns the value of the `attachment` header.
+async fn upload(globals: &Globals, channel: &str, path: &Path) -> Result<String, Failure> {
+    let mut content = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE as u64 + 1).read_to_end(&mut content))
+        .map_err(|why| Failure::local(format!("cannot read {}: {why}", path.display())))?;
+    if content.len() > MAX_FILE {
+        return Err(Failure::local(format!(
+            "{} is too large: a file may have {} MiB",
+            path.display(),
+            MAX_FILE >> 20
+        )));
+    }
+
+    let client = Link::open(globals).await?.client;
+    let attachment = client.upload(channel, &file_name(path), &content).await?;
+    let _ = client.close().await;
+    Ok(serde_json::json!(attachment).to_string())
 }
 
 /// Standard input as one message, without the line end that `echo` and editors leave.
@@ -184,11 +220,17 @@ fn whole_stdin() -> Result<String, Failure> {
     }
 }
 
-async fn publish_text(globals: &Globals, args: &PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
+async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
     let count = args.count.map_or(1, NonZeroU64::get);
     // What is wrong with the text is found before anybody is connected to.
     let check = if expand { template::expand(text, &scene(1)) } else { text.to_owned() };
     let data = payload(&check, globals.json).map_err(|e| not_json("the message", &e))?;
+    if let Some(path) = &args.file {
+        let attachment = upload(globals, &args.channel, path).await?;
+        args.headers.push(("attachment".to_owned(), attachment));
+    }
+
+    let args = &args;
     if let Some(when) = args.at.clone().or(args.after.map(When::In)) {
         let headers = if expand { filled(&args.headers, &scene(1)) } else { args.headers.clone() };
         let later = Later::new(

@@ -1,0 +1,196 @@
+//! The two HTTP requests of the library: the WebSocket handshake for `http://` and `https://` addresses, and the upload of an
+//! attachment. Each has a connection of its own.
+
+use crate::addresses::{HTTP, HTTPS, TLS};
+use crate::error::Error;
+use crate::login::Login;
+use crate::options::Options;
+use crate::tls::{self, Stream};
+use base64::prelude::{Engine, BASE64_STANDARD};
+use futures::future::{self, Either};
+use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_shared::notification::Attachment;
+use hubbub_shared::{Code, Refusal};
+use serde::Deserialize;
+use std::io::{self, ErrorKind};
+use std::pin::pin;
+
+/// The most bytes of a response that are read. The hub's have less than 2 KiB; a proxy adds headers.
+const MAX_RESPONSE: usize = 64 << 10;
+/// The most header fields of a response. A guess.
+const MAX_FIELDS: usize = 100;
+
+/// Performs the opening handshake (RFC 6455, section 4.1), and returns the bytes that were read beyond it.
+pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Error> {
+    let head = format!(
+        "GET /v1/connect HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {}\r\n\r\n",
+        authority(addr),
+        BASE64_STANDARD.encode(fastrand::u128(..).to_ne_bytes())
+    );
+    match exchange(stream, addr, &head, &[]).await? {
+        Response { status: 101, body } => Ok(body),
+        response => Err(response.into_error(addr)),
+    }
+}
+
+/// Stores a file for a channel on the hub at `addr`.
+pub(crate) async fn upload(
+    addr: &str,
+    options: &Options,
+    channel: &str,
+    name: &str,
+    content: &[u8],
+) -> Result<Attachment, Error> {
+    #[derive(Deserialize)]
+    struct Uploaded {
+        attachment: Attachment,
+    }
+
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("for", channel), ("filename", name)])
+        .finish();
+    let mut login = options.login.clone();
+    loop {
+        let credentials = match &login {
+            None => String::new(),
+            Some(Login::Token(token)) => basic("", token),
+            Some(Login::Password { name, password }) => basic(name, password),
+        };
+        // A response to HTTP/1.0 is not chunked.
+        let head = format!(
+            "PUT /v1/file?{query} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n{credentials}\r\n",
+            authority(addr),
+            content.len()
+        );
+        let stream = tls::connect_socket(addr, &options.servers, &options.trust).await?;
+        let addrs = stream.addrs();
+        let response = exchange(&stream, addr, &head, content).await?;
+        if response.status == 200 {
+            let uploaded = serde_json::from_slice::<Uploaded>(&response.body);
+            return uploaded.map(|it| it.attachment).map_err(|why| Error::BadReply(format!("upload: {why}")));
+        }
+
+        let fallback = options
+            .fallback_token
+            .as_ref()
+            .filter(|_| login.is_none() && matches!(response.status, 401 | 403));
+        match fallback.zip(addrs).and_then(|(source, (local, peer))| (source.0)(local, peer)) {
+            Some(token) => login = Some(Login::Token(token)),
+            None => return Err(response.into_error(addr)),
+        }
+    }
+}
+
+/// Returns an `Authorization` field (RFC 7617). The hub reads a password without a name as a token.
+fn basic(name: &str, secret: &str) -> String {
+    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{name}:{secret}")))
+}
+
+/// Returns the `Host` field for an address.
+fn authority(addr: &str) -> &str {
+    let without = |scheme, default_port| {
+        addr.strip_prefix(scheme).map(|rest: &str| rest.strip_suffix(default_port).unwrap_or(rest))
+    };
+    without(HTTPS, ":443").or(without(HTTP, ":80")).or(addr.strip_prefix(TLS)).unwrap_or(addr)
+}
+
+struct Response {
+    status: u16,
+    /// What follows the head: as much as `Content-Length` announces, or else what has arrived with it.
+    body: Vec<u8>,
+}
+
+impl Response {
+    /// Returns the hub's refusal. Any other response is from a proxy or another server, so the hub was not reached.
+    fn into_error(self, addr: &str) -> Error {
+        #[derive(Deserialize)]
+        struct Problem {
+            error: String,
+        }
+
+        let code = match self.status {
+            401 | 403 => Code::NotAllowed,
+            413 => Code::TooLarge,
+            429 => Code::TooMany,
+            503 => Code::Draining,
+            507 => Code::Storage,
+            500.. => Code::Internal,
+            _ => Code::BadArgument,
+        };
+        match serde_json::from_slice::<Problem>(&self.body) {
+            Ok(problem) => Refusal::new(code, problem.error).into(),
+            Err(_) if code == Code::TooLarge => {
+                Refusal::new(code, "a proxy refuses a file of this size").into()
+            }
+            Err(_) => {
+                let source =
+                    io::Error::other(format!("HTTP status {}, which is not from a hub", self.status));
+                Error::Connect { addr: addr.to_owned(), source }
+            }
+        }
+    }
+}
+
+/// Sends a request while it reads the response, because a refusal arrives before the body has been read.
+async fn exchange(mut stream: &Stream, addr: &str, head: &str, body: &[u8]) -> Result<Response, Error> {
+    let receive = pin!(read_response(stream));
+    let send = pin!(async {
+        stream.write_all(head.as_bytes()).await?;
+        stream.write_all(body).await?;
+        stream.flush().await
+    });
+    let response = match future::select(send, receive).await {
+        // If sending has failed, so does receiving, unless there is a response.
+        Either::Left((_, receive)) => receive.await,
+        Either::Right((response, _)) => response,
+    };
+    response.map_err(|source| Error::Connect { addr: addr.to_owned(), source })
+}
+
+async fn read_response(mut stream: &Stream) -> io::Result<Response> {
+    let (mut bytes, mut filled) = (vec![0; MAX_RESPONSE], 0);
+    while filled < MAX_RESPONSE {
+        match stream.read(&mut bytes[filled..]).await? {
+            0 => return Err(ErrorKind::UnexpectedEof.into()),
+            length => filled += length,
+        }
+        if let Some(response) = parse(&bytes[..filled])? {
+            return Ok(response);
+        }
+    }
+    Err(io::Error::other("the HTTP response is too long to be from a hub"))
+}
+
+/// Returns `None` while the response is incomplete.
+fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
+    let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
+    let mut head = httparse::Response::new(&mut fields);
+    let parsed = head.parse(bytes).map_err(|_| io::Error::other("the server does not answer with HTTP"))?;
+    let httparse::Status::Complete(start) = parsed else { return Ok(None) };
+
+    let length = head.headers.iter().find(|field| field.name.eq_ignore_ascii_case("content-length"));
+    let length = length.and_then(|field| std::str::from_utf8(field.value).ok()?.parse().ok());
+    let (status, body) = (head.code.unwrap_or_default(), &bytes[start..]);
+    Ok((body.len() >= length.unwrap_or(0)).then(|| Response { status, body: body.to_vec() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_field_has_no_default_port() {
+        let hosts =
+            ["https://a:443", "https://a:80", "http://[::1]:80", "tls://a:443", "a:80"].map(authority);
+        assert_eq!(hosts, ["a", "a:80", "[::1]", "a:443", "a:80"]);
+    }
+
+    #[test]
+    fn a_proxys_error_is_a_failure_to_connect() {
+        let bytes = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 6\r\n\r\n<html>";
+        assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_ok_and(|it| it.is_none())));
+        let error = parse(bytes).ok().flatten().expect("a response").into_error("https://a:443");
+        assert!(matches!(error, Error::Connect { .. }) && error.to_string().contains("502"), "{error}");
+    }
+}

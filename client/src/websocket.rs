@@ -1,0 +1,125 @@
+//! The protocol over a WebSocket, for hubs behind an HTTP proxy. It presents messages as the lines of a byte stream.
+
+use crate::tls::Stream;
+use futures::{AsyncRead, AsyncWrite};
+use parking_lot::Mutex;
+use std::io::{self, ErrorKind, Read, Write};
+use std::pin::Pin;
+use std::task::{ready, Context, Poll};
+use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
+use tungstenite::{Bytes, Error, Message};
+
+/// Bytes per read. tungstenite zeroes them each time.
+const READ: usize = 16 << 10;
+
+/// A WebSocket after its handshake. One task reads and writes.
+#[derive(Debug)]
+pub(crate) struct WebSocket {
+    pub(crate) socket: Stream,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    framing: WebSocketContext,
+    /// The rest of the current incoming message, whose line end is still to be read.
+    incoming: Option<Bytes>,
+    /// The start of an outgoing line.
+    outgoing: Vec<u8>,
+}
+
+impl WebSocket {
+    /// Wraps a socket, from which `unread` was read after the handshake.
+    pub(crate) fn new(socket: Stream, unread: Vec<u8>) -> Self {
+        // The hub does not fragment its messages.
+        let config = WebSocketConfig::default().read_buffer_size(READ);
+        let config = config.max_frame_size(config.max_message_size);
+        let framing = WebSocketContext::from_partially_read(unread, Role::Client, Some(config));
+        WebSocket { socket, state: Mutex::new(State { framing, incoming: None, outgoing: Vec::new() }) }
+    }
+
+    pub(crate) fn poll_read(&self, context: &mut Context<'_>, room: &mut [u8]) -> Poll<io::Result<usize>> {
+        let state = &mut *self.state.lock();
+        let mut rest = loop {
+            if let Some(rest) = state.incoming.take() {
+                break rest;
+            }
+            match ready!(to_poll(state.framing.read(&mut NonBlocking(&self.socket, context))))? {
+                Message::Close(_) => return Poll::Ready(Ok(0)),
+                Message::Text(text) => state.incoming = Some(text.into()),
+                _ => {}
+            }
+        };
+
+        let length = rest.len().min(room.len());
+        room[..length].copy_from_slice(&rest.split_to(length));
+        let Some(end) = room.get_mut(length) else {
+            state.incoming = Some(rest);
+            return Poll::Ready(Ok(length));
+        };
+        *end = b'\n';
+        Poll::Ready(Ok(length + 1))
+    }
+
+    /// Accepts all of `bytes` once the earlier ones are sent.
+    pub(crate) fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_flush(context))?;
+
+        let state = &mut *self.state.lock();
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            state.outgoing.extend_from_slice(part);
+            if state.outgoing.pop_if(|last| *last == b'\n').is_some() {
+                let line =
+                    String::from_utf8(std::mem::take(&mut state.outgoing)).map_err(io::Error::other)?;
+                // A message that would block stays in the write buffer.
+                let _ = to_poll(state.framing.write(&mut NonBlocking(&self.socket, context), line.into()))?;
+            }
+        }
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    pub(crate) fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        to_poll(self.state.lock().framing.flush(&mut NonBlocking(&self.socket, context)))
+    }
+
+    /// Sends a close frame, if the socket accepts it at once.
+    pub(crate) fn close(&self) {
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        let _ = self.state.lock().framing.close(&mut NonBlocking(&self.socket, &mut context), None);
+    }
+}
+
+fn to_poll<T>(result: Result<T, Error>) -> Poll<io::Result<T>> {
+    match result {
+        Ok(value) => Poll::Ready(Ok(value)),
+        Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => Poll::Pending,
+        Err(Error::Io(error)) => Poll::Ready(Err(error)),
+        Err(error) => Poll::Ready(Err(io::Error::other(error))),
+    }
+}
+
+/// Adapts an asynchronous socket to tungstenite: `Pending` becomes `WouldBlock`, with the task's waker registered.
+struct NonBlocking<'a, 'b>(&'a Stream, &'a mut Context<'b>);
+
+fn from_poll<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
+    match poll {
+        Poll::Ready(result) => result,
+        Poll::Pending => Err(ErrorKind::WouldBlock.into()),
+    }
+}
+
+impl Read for NonBlocking<'_, '_> {
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        from_poll(Pin::new(&mut self.0).poll_read(self.1, room))
+    }
+}
+
+impl Write for NonBlocking<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        from_poll(Pin::new(&mut self.0).poll_write(self.1, bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        from_poll(Pin::new(&mut self.0).poll_flush(self.1))
+    }
+}
