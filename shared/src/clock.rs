@@ -1,41 +1,129 @@
 //! Times as people say them, in their own time zone: reads `9:30`, and writes `tomorrow at 9:30`. Pure.
 
-use chrono::{DateTime, Datelike, Days, Duration, NaiveDate, NaiveTime, TimeZone, Timelike};
+use crate::duration;
+use chrono::{DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveTime, TimeZone, Timelike, Weekday};
 
-/// Reads `9:30` or `9:30am` (the next time that a clock shows it), `tomorrow, 9:30`, `2026-12-24 18:00`, or a whole RFC 3339
-/// time.
+/// Bytes of a time's text: enough for a date with every word spelled out.
+const MAX_TEXT: usize = 128;
+/// Words that do not change the meaning of a date.
+const FILLERS: [&str; 6] = ["at", "on", "the", "of", "this", "next"];
+/// Parts of the day, with the hours that ntfy gives them.
+const DAY_PARTS: [(&str, u32); 5] =
+    [("morning", 8), ("noon", 12), ("afternoon", 15), ("evening", 18), ("tonight", 23)];
+const NUMBERS: [&str; 12] =
+    ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten", "eleven", "twelve"];
+
+/// Parses an RFC 3339 time, a delay such as `in two hours`, or a day and a time of day in any order: `tomorrow at 9:30`,
+/// `6am Monday`, `Dec 24th`, `2026-12-24 18:00`.
+///
+/// A time without a day is its next occurrence, and a day without a time has the time of `now`. A weekday is never today.
+///
+/// # Errors
+/// Fails if a word is unknown, or if the time does not exist in the time zone of `now`.
 pub fn read<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz>, String> {
     let zone = now.timezone();
     if let Ok(time) = DateTime::parse_from_rfc3339(text.trim()) {
         return Ok(time.with_timezone(&zone));
     }
     let wrong = || format!("{text} is not a time; try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
-    let lower = text.trim().to_ascii_lowercase();
-    let (clock, half) = match (lower.strip_suffix("am"), lower.strip_suffix("pm")) {
-        (Some(clock), _) => (clock.trim_end(), " am"),
-        (_, Some(clock)) => (clock.trim_end(), " pm"),
-        _ => (&*lower, ""),
-    };
-    let (day, clock) = match clock.rsplit_once([' ', 't']) {
-        Some((day, clock)) => (Some(day.trim_end_matches([',', ' '])), clock),
-        None => (None, clock),
-    };
-    // A time needs minutes, even for those who say `9am`.
-    let minutes = if half.is_empty() || clock.contains(':') { "" } else { ":00" };
-    let clock = format!("{clock}{minutes}{half}");
-    let formats = if half.is_empty() { ["%H:%M", "%H:%M:%S"] } else { ["%I:%M %p", "%I:%M:%S %p"] };
-    let time =
-        formats.iter().find_map(|format| NaiveTime::parse_from_str(&clock, format).ok()).ok_or_else(wrong)?;
+    if text.len() > MAX_TEXT {
+        return Err(wrong());
+    }
+
+    let mut lower = text.trim().to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
+    if NaiveDate::parse_and_remainder(&lower, "%Y-%m-%dt").is_ok() {
+        lower = lower.replacen('t', " ", 1);
+    }
+    let lower = lower.replace(" am", "am").replace(" pm", "pm");
+    let words: Vec<&str> = lower.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    if let ["in" | "within", delay @ ..] | [delay @ .., "from", "now"] = &words[..] {
+        return read_delay(delay).and_then(|delay| now.clone().checked_add_signed(delay)).ok_or_else(wrong);
+    }
+
     let today = now.date_naive();
-    let date = match day {
-        None if time <= now.time() => today + Days::new(1),
-        None | Some("today") => today,
-        Some("tomorrow") => today + Days::new(1),
-        Some(date) => NaiveDate::parse_from_str(date, "%Y-%m-%d").map_err(|_| wrong())?,
+    let local = match read_day_and_time(&words, today).ok_or_else(wrong)? {
+        (None, None) => return Err(wrong()),
+        (None, Some(time)) if time <= now.time() => (today + Days::new(1)).and_time(time),
+        (date, time) => date.unwrap_or(today).and_time(time.unwrap_or(now.time())),
     };
     // Where clocks are set back, a time comes twice: the first one counts.
-    let found = zone.from_local_datetime(&date.and_time(time)).earliest();
+    let found = zone.from_local_datetime(&local).earliest();
     found.ok_or_else(|| format!("there is no {text} in your time zone: clocks are set forward then"))
+}
+
+/// Parses a duration whose numbers may be words.
+fn read_delay(words: &[&str]) -> Option<Duration> {
+    if words == ["half", "an", "hour"] {
+        return Some(Duration::minutes(30));
+    }
+    let term = |word: &&str| match (*word, NUMBERS.iter().position(|number| number == word)) {
+        (_, Some(index)) => (index + 1).to_string(),
+        ("a" | "an", _) => "1".to_owned(),
+        ("and", _) => String::new(),
+        (word, _) => word.to_owned(),
+    };
+    Duration::from_std(duration::parse(&words.iter().map(term).collect::<String>()).ok()?).ok()
+}
+
+/// Parses at most one day and one time of day. Returns `None` if any word is left over.
+fn read_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
+    let (mut date, mut weekday, mut time, mut day_part) = (None, None, None, None);
+    let (mut month, mut day, mut year) = (None, None, None);
+    for &word in words.iter().filter(|word| !FILLERS.contains(word)) {
+        let ordinal = ["st", "nd", "rd", "th"].iter().find_map(|suffix| word.strip_suffix(suffix));
+        let is_repeated = if let Some(found) = read_date(word, today) {
+            date.replace(found).is_some()
+        } else if let Some(found) = read_time(word) {
+            time.replace(found).is_some()
+        } else if let Some((_, hour)) = DAY_PARTS.iter().find(|(name, _)| *name == word) {
+            day_part.replace(NaiveTime::from_hms_opt(*hour, 0, 0)?).is_some()
+        } else if let Ok(found) = word.parse::<Weekday>() {
+            weekday.replace(found).is_some()
+        } else if let Ok(found) = word.parse::<Month>() {
+            month.replace(found.number_from_month()).is_some()
+        } else {
+            match ordinal.unwrap_or(word).parse::<u16>().ok()? {
+                number @ 1..=31 => day.replace(u32::from(number)).is_some(),
+                number => year.replace(i32::from(number)).is_some(),
+            }
+        };
+        if is_repeated {
+            return None;
+        }
+    }
+
+    let date = match (date, month, day, year) {
+        (date, None, None, None) => date,
+        (None, Some(month), Some(day), Some(year)) => Some(NaiveDate::from_ymd_opt(year, month, day)?),
+        (None, Some(month), Some(day), None) => {
+            let has_passed = (month, day) < (today.month(), today.day());
+            Some(NaiveDate::from_ymd_opt(today.year() + i32::from(has_passed), month, day)?)
+        }
+        _ => return None,
+    };
+    let next = |weekday| today.iter_days().skip(1).find(|date| date.weekday() == weekday);
+    // In `tonight at 9:30`, the part of the day stands for `pm`.
+    let time = match (time, day_part) {
+        (Some(time), Some(part)) if part.hour() > 12 && time.hour() < 12 => Some(time + Duration::hours(12)),
+        _ => time.or(day_part),
+    };
+    Some((date.or_else(|| weekday.and_then(next)), time))
+}
+
+fn read_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
+    match word {
+        "today" => Some(today),
+        "tomorrow" => today.succ_opt(),
+        _ => ["%Y-%m-%d", "%d/%m/%Y"].iter().find_map(|format| NaiveDate::parse_from_str(word, format).ok()),
+    }
+}
+
+fn read_time(word: &str) -> Option<NaiveTime> {
+    // chrono needs minutes.
+    let is_hour = word.ends_with('m') && !word.contains(':');
+    let word = if is_hour { word.replace("am", ":00am").replace("pm", ":00pm") } else { word.to_owned() };
+    let formats = ["%H:%M", "%H:%M:%S", "%I:%M%p", "%I:%M:%S%p"];
+    formats.iter().find_map(|format| NaiveTime::parse_from_str(&word, format).ok())
 }
 
 /// A time in words, seen from now: `today at 9:30`, `tomorrow at 9:30`, `on 24 Dec 2026 at 18:00`. Seconds are told only
@@ -72,13 +160,24 @@ mod tests {
             ("tomorrow 21:30", "2026-12-18T21:30:00+01:00"),
             ("9:30 PM", "2026-12-17T21:30:00+01:00"),
             ("Tomorrow, 10am", "2026-12-18T10:00:00+01:00"),
+            ("10 a.m. tomorrow", "2026-12-18T10:00:00+01:00"),
+            ("tomorrow", "2026-12-18T20:15:30+01:00"),
+            ("noon", "2026-12-18T12:00:00+01:00"),
+            ("tonight at 9:30", "2026-12-17T21:30:00+01:00"),
+            ("on Monday at 6pm", "2026-12-21T18:00:00+01:00"),
+            ("thu 11pm", "2026-12-24T23:00:00+01:00"),
+            ("Jan 2nd, 9am", "2027-01-02T09:00:00+01:00"),
+            ("in an hour and five minutes", "2026-12-17T21:20:30+01:00"),
+            ("2 days from now", "2026-12-19T20:15:30+01:00"),
             ("2026-12-24 18:00", "2026-12-24T18:00:00+01:00"),
             ("2026-12-24T18:00:05", "2026-12-24T18:00:05+01:00"),
             ("2026-12-24T18:00:00Z", "2026-12-24T19:00:00+01:00"),
         ] {
             assert_eq!(read(text, &now()).map(|time| time.to_rfc3339()).as_deref(), Ok(time), "{text}");
         }
-        for text in ["", "25:00", "noon", "24.12. 18:00", "9", "13pm", "am"] {
+        for text in
+            ["", "25:00", "at", "in", "24.12. 18:00", "9", "13pm", "am", "monday 6", "9am 10am", "feb 30"]
+        {
             assert!(read(text, &now()).expect_err(text).contains("try 9:30"), "{text}");
         }
     }
