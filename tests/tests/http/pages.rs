@@ -31,7 +31,11 @@ fn a_page_of_somebody_else_cannot_command_a_hub() {
             assert!(matches!(status, 403 | 421), "{start} {headers:?}: {status}");
         }
     }
-    let image = hub.http("GET /ops/publish?message=x", &["Host: 192.168.1.5", "User-Agent: Mozilla/5.0"], "");
+    let image = hub.http(
+        "GET /ops/publish?message=x",
+        &["Host: 192.168.1.5", "User-Agent: Mozilla/5.0 AppleWebKit/537.36"],
+        "",
+    );
     assert_eq!(image.status, 403);
     bob.nothing_more();
 }

@@ -105,8 +105,12 @@ fn changes(request: &Request<'_>) -> bool {
     matches!(request.path.last().map(|last| &**last), Some("publish" | "send" | "trigger"))
 }
 
+/// Whether a browser may have sent the request. PowerShell and uptime monitors call themselves Mozilla too, but name neither a
+/// rendering engine nor a language. A page cannot change `User-Agent` without CORS, which adds `Origin`.
 fn is_browser(request: &Request<'_>) -> bool {
-    request.header("user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
+    let agent = request.header("user-agent").unwrap_or_default();
+    let has_engine = ["AppleWebKit/", "Gecko", "Trident/"].iter().any(|engine| agent.contains(engine));
+    agent.starts_with("Mozilla/") && (has_engine || request.header("accept-language").is_some())
 }
 
 #[cfg(test)]
@@ -131,6 +135,7 @@ mod tests {
             "Host: 127.0.0.1:7411\r\nOrigin: http://127.0.0.1:7411",
             "Host: [::1]:7411\r\nOrigin: http://[::1]:7411\r\nSec-Fetch-Site: same-origin",
             "Host: nas.local\r\nSec-Fetch-Site: none\r\nUser-Agent: Mozilla/5.0",
+            "Host: nas.local\r\nUser-Agent: Mozilla/5.0 (Windows NT 10.0; en-GB) WindowsPowerShell/5.1",
             "Host: hub.example.org\r\nOrigin: https://hub.example.org",
             "Host: 192.168.1.5\r\nOrigin: http://dashboard.example.org",
         ] {
@@ -142,7 +147,8 @@ mod tests {
             ("Host: localhost:7411\r\nOrigin: http://localhost:8080", 403),
             ("Host: localhost:7411\r\nOrigin: null", 403),
             ("Host: localhost:7411\r\nSec-Fetch-Site: cross-site", 403),
-            ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0", 403),
+            ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0\r\nAccept-Language: en", 403),
+            ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0 (X11) Gecko/20100101 Firefox/140.0", 403),
         ] {
             assert_eq!(judged(&web, headers), status, "{headers}");
         }
