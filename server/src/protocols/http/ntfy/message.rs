@@ -9,6 +9,13 @@ use hubbub_shared::notification::Notification;
 /// The header of a message that says something about an earlier one: it was deleted, or was read.
 pub const EVENT: &str = "event";
 
+/// Returns `message_delete` or `message_clear` if the headers make a message such an event. Any other value of [`EVENT`]
+/// is the publisher's own.
+pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
+    let event = headers.get(EVENT)?;
+    ["message_delete", "message_clear"].into_iter().find(|known| *known == event)
+}
+
 /// Appends a message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
@@ -21,9 +28,9 @@ pub fn wall_ms(id: MessageId) -> i64 {
     id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
 
-/// Appends an event of a stream, such as `open`.
+/// Appends an event of a stream, such as `open`. Its id is a cursor, which may be older than the event.
 pub fn push_event(id: MessageId, event: &str, topic: &str, out: &mut Vec<u8>) {
-    push_id(id, wall_ms(id), out);
+    push_id(id, hubbub_hub::Now::read().unix_ms, out);
     push_topic(event, topic, out);
     out.push(b'}');
 }
@@ -54,8 +61,8 @@ fn push_topic(event: &str, topic: &str, out: &mut Vec<u8>) {
 
 /// Appends all that follows the time. Fields that a message does not have are left out.
 pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
-    let event = headers.get(EVENT);
-    push_topic(event.as_deref().unwrap_or("message"), topic, out);
+    let event = control_event(headers);
+    push_topic(event.unwrap_or("message"), topic, out);
     let mut field = |name: &str, value: &str| {
         [",\"", name, "\":"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
         push_json_string(value, out);

@@ -4,7 +4,7 @@
 use super::super::problem::Problem;
 use super::super::request::Request;
 use super::filter::{passes, Filtered};
-use super::message::{push_event, push_message, push_warning, EVENT};
+use super::message::{control_event, push_event, push_message, push_warning};
 use crate::net::connection::{Input, Protocol};
 use crate::net::websocket::{self, Received};
 use crate::operations::{follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
@@ -128,7 +128,7 @@ fn sse_warning(event: &str, text: &str, out: &mut Vec<u8>) {
 }
 
 fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    if Headers::trusted(message.headers).get(EVENT).is_none() {
+    if control_event(&Headers::trusted(message.headers)).is_none() {
         let text = message.payload.to_text();
         out.extend(text.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
     }
