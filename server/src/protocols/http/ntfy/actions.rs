@@ -1,133 +1,142 @@
 //! The buttons of a notification as clients of ntfy write them: a JSON list, or a short form such as
 //! `view, Open door, https://door/; http, Close, https://door/close, method=PUT`.
 
-use hubbub_shared::notification::{Action, ActionKind, MAX_ACTIONS};
-use std::collections::BTreeMap;
+use super::super::request::is_yes;
+use super::json;
+use hubbub_shared::notification::{Action, MAX_ACTIONS};
+use serde_json::{Map, Value};
 
-/// Reads them. The error says what is wrong.
+/// The keys of the short form, besides `headers.NAME` and `extras.NAME`.
+const KEYS: [&str; 9] = ["action", "label", "clear", "url", "method", "body", "intent", "value", "id"];
+
+/// The fields of one action, with keys in lower case.
+type Fields = Map<String, Value>;
+
+/// Parses and normalizes a list of actions. The error says what is wrong.
 pub fn read(text: &str) -> Result<Vec<Action>, String> {
-    let mut actions = match text.trim_start().starts_with('[') {
-        true => from_json(text)?,
-        false => split(text)?.into_iter().map(from_parts).collect::<Result<_, _>>()?,
-    };
-    if actions.len() > MAX_ACTIONS {
+    let list = if text.trim_start().starts_with('[') { from_json(text)? } else { from_short_form(text)? };
+    if list.len() > MAX_ACTIONS {
         return Err(format!("a message may have at most {MAX_ACTIONS} actions"));
     }
-    for action in &mut actions {
-        if action.label.is_empty() || !action.is_complete() {
-            return Err("an action needs a label, and view and http need a url, copy a value".to_owned());
+    list.into_iter().map(normalize).collect()
+}
+
+fn normalize(mut fields: Fields) -> Result<Action, String> {
+    // Libraries send the zero value for a field that is not set.
+    fields.retain(|_, value| *value != "" && !value.as_object().is_some_and(Map::is_empty));
+    if let Some(Value::String(kind)) = fields.get_mut("action") {
+        kind.make_ascii_lowercase();
+    }
+    if let Some(Value::String(method)) = fields.get_mut("method") {
+        method.make_ascii_uppercase();
+    }
+    let random_id = || std::iter::repeat_with(fastrand::alphanumeric).take(10).collect::<String>().into();
+    fields.entry("id").or_insert_with(random_id);
+
+    let action: Action =
+        serde_json::from_value(fields.into()).map_err(|error| format!("an action is wrong: {error}"))?;
+    if !action.is_complete() {
+        return Err("the actions view and http need a url, and copy needs a value".to_owned());
+    }
+    if action.body.is_some() && matches!(action.method.as_deref(), Some("GET" | "HEAD")) {
+        return Err("a GET request has no body".to_owned());
+    }
+    Ok(action)
+}
+
+fn from_json(text: &str) -> Result<Vec<Fields>, String> {
+    let list: Vec<Value> = json::parse(text.as_bytes())
+        .and_then(serde_json::from_value)
+        .map_err(|error| format!("the actions are not a JSON list: {error}"))?;
+    let fields = |action| json::members(action).ok_or_else(|| "an action must be an object".to_owned());
+    list.into_iter().map(fields).collect()
+}
+
+/// Parses the short form, in which `;` separates actions and `,` separates their parts.
+fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
+    let (mut actions, mut fields, mut position) = (Vec::new(), Fields::new(), 0);
+    while !rest.is_empty() {
+        let key = take_key(&mut rest);
+        let value = take_value(&mut rest)?;
+        let is_copy = fields
+            .get("action")
+            .and_then(Value::as_str)
+            .is_some_and(|kind| kind.eq_ignore_ascii_case("copy"));
+        match (key, position) {
+            (Some((key, name)), _) => insert(&mut fields, key, name, value)?,
+            _ if value.is_empty() => {}
+            (None, 0) => insert(&mut fields, "action", None, value)?,
+            (None, 1) => insert(&mut fields, "label", None, value)?,
+            (None, 2) => insert(&mut fields, if is_copy { "value" } else { "url" }, None, value)?,
+            (None, _) => {
+                return Err(format!("the part {value:?} of an action must be KEY=VALUE with a known key"))
+            }
         }
-        let is_without_body = |method: &String| ["GET", "HEAD"].contains(&method.to_uppercase().as_str());
-        if action.body.is_some() && action.method.as_ref().is_some_and(is_without_body) {
-            return Err("a GET request has no body".to_owned());
-        }
-        if action.id.is_empty() {
-            action.id = std::iter::repeat_with(fastrand::alphanumeric).take(10).collect();
+
+        position += 1;
+        let ends_action = rest.starts_with(';');
+        rest = rest.get(1..).unwrap_or_default();
+        if ends_action {
+            actions.push(std::mem::take(&mut fields));
+            position = 0;
         }
     }
+    actions.push(fields);
+    actions.retain(|fields| !fields.is_empty());
     Ok(actions)
 }
 
-fn from_json(text: &str) -> Result<Vec<Action>, String> {
-    let mut list: Vec<serde_json::Map<String, serde_json::Value>> =
-        serde_json::from_str(text).map_err(|error| format!("the actions are not a JSON list: {error}"))?;
-    for action in &mut list {
-        // Libraries send fields that are not set as null.
-        action.retain(|_, value| !value.is_null());
-        action.entry("id").or_insert_with(|| "".into());
-    }
-    let list = list.into_iter().map(serde_json::Value::Object).collect();
-    serde_json::from_value(list).map_err(|error| format!("an action is wrong: {error}"))
-}
-
-/// The parts of the actions. `;` separates actions, `,` separates parts, and quotes hold them together.
-fn split(text: &str) -> Result<Vec<Vec<String>>, String> {
-    let (mut actions, mut parts, mut part) = (Vec::new(), Vec::new(), String::new());
-    let (mut quote, mut is_blank) = (None, true);
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        match (quote, letter) {
-            // As in ntfy, only the enclosing quote can be escaped. Any other backslash is literal.
-            (Some(end), '\\') if letters.as_str().starts_with(end) => part.extend(letters.next()),
-            (Some(end), _) if letter == end => quote = None,
-            (None, '"' | '\'') if is_blank || part.ends_with('=') => quote = Some(letter),
-            (None, ',' | ';') => {
-                parts.push(std::mem::take(&mut part).trim().to_owned());
-                if letter == ';' {
-                    actions.push(std::mem::take(&mut parts));
-                }
-            }
-            _ => part.push(letter),
-        }
-        is_blank = part.is_empty() || is_blank && part.ends_with(char::is_whitespace);
-    }
-    if quote.is_some() {
-        return Err("a quote in the actions has no end".to_owned());
-    }
-    parts.push(part.trim().to_owned());
-    actions.push(parts);
-    actions.retain(|parts| parts.iter().any(|part| !part.is_empty()));
-    Ok(actions)
-}
-
-fn from_parts(parts: Vec<String>) -> Result<Action, String> {
-    let mut fields: BTreeMap<String, String> = BTreeMap::new();
-    for (n, part) in parts.into_iter().enumerate() {
-        let named = part.split_once('=').and_then(|(name, value)| Some((key(name.trim())?, value.trim())));
-        match (named, n) {
-            (Some((key, value)), _) => drop(fields.insert(key, value.to_owned())),
-            (None, 0) => drop(fields.insert("action".into(), part)),
-            (None, 1) => drop(fields.insert("label".into(), part)),
-            (None, 2) => {
-                let is_copy = fields.get("action").is_some_and(|action| action == "copy");
-                fields.insert(if is_copy { "value" } else { "url" }.into(), part);
-            }
-            (None, _) => return Err(format!("the part {part:?} of an action must be KEY=VALUE")),
-        }
-    }
-    let group = |prefix: &str, fields: &BTreeMap<String, String>| {
-        let of =
-            fields.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?.into(), value.clone())));
-        let of: BTreeMap<String, String> = of.collect();
-        (!of.is_empty()).then_some(of)
-    };
-    let (headers, extras) = (group("headers.", &fields), group("extras.", &fields));
-    let action = match fields.remove("action").unwrap_or_default().as_str() {
-        "view" => ActionKind::View,
-        "http" => ActionKind::Http,
-        "broadcast" => ActionKind::Broadcast,
-        "copy" => ActionKind::Copy,
-        other => {
-            return Err(format!("there is no action {other:?}: view, http, broadcast and copy are known"))
-        }
-    };
-    let mut take = |name: &str| fields.remove(name).filter(|value| !value.is_empty());
-    Ok(Action {
-        id: String::new(),
-        action,
-        label: take("label").unwrap_or_default(),
-        clear: take("clear").is_some_and(|text| super::super::request::is_yes(&text)),
-        url: take("url"),
-        method: take("method"),
-        headers,
-        body: take("body"),
-        intent: take("intent"),
-        extras,
-        value: take("value"),
-    })
-}
-
-/// The key of a named part, in any case. The names of headers and extras stay as they are.
-fn key(name: &str) -> Option<String> {
+/// Consumes a known key in any case and its `=`. The name of a header or an extra keeps its case.
+fn take_key<'a>(rest: &mut &'a str) -> Option<(&'static str, Option<&'a str>)> {
+    let (key, after) = rest.split_at(rest.find(['=', ',', ';'])?);
+    let after = after.strip_prefix('=')?;
     let find =
-        |all: &[&'static str], name: &str| all.iter().copied().find(|one| one.eq_ignore_ascii_case(name));
-    match name.split_once('.') {
-        Some((group, name)) => find(&["headers", "extras"], group).map(|group| format!("{group}.{name}")),
-        None => find(&FIELDS, name).map(str::to_owned),
-    }
+        |all: &[&'static str], key: &str| all.iter().copied().find(|one| one.eq_ignore_ascii_case(key));
+    let found = match key.trim().split_once('.') {
+        Some((group, name)) => (find(&["headers", "extras"], group)?, Some(name)),
+        None => (find(&KEYS, key.trim())?, None),
+    };
+    *rest = after;
+    Some(found)
 }
 
-const FIELDS: [&str; 9] = ["action", "label", "clear", "url", "method", "body", "intent", "value", "id"];
+/// Consumes a value, up to but excluding the next separator.
+fn take_value(rest: &mut &str) -> Result<String, String> {
+    let text = rest.trim_start();
+    let mut chars = text.chars();
+    let Some(quote @ ('"' | '\'')) = chars.next() else {
+        let (value, after) = text.split_at(text.find([',', ';']).unwrap_or(text.len()));
+        *rest = after;
+        return Ok(value.trim_end().to_owned());
+    };
+
+    let mut value = String::new();
+    loop {
+        match chars.next().ok_or("a quote in the actions has no end")? {
+            // As in ntfy, only the enclosing quote can be escaped. Any other backslash is literal.
+            '\\' if chars.as_str().starts_with(quote) => value.extend(chars.next()),
+            end if end == quote => break,
+            other => value.push(other),
+        }
+    }
+    *rest = chars.as_str().trim_start();
+    if !rest.is_empty() && !rest.starts_with([',', ';']) {
+        return Err(format!("a comma or semicolon must follow the quoted value {value:?}"));
+    }
+    Ok(value)
+}
+
+fn insert(fields: &mut Fields, key: &str, name: Option<&str>, value: String) -> Result<(), String> {
+    let slot = fields.entry(key).or_insert(Value::Null);
+    let is_no = |text: &str| ["0", "no", "false"].iter().any(|no| text.eq_ignore_ascii_case(no));
+    match (key, name) {
+        (_, Some(name)) => slot[name] = value.into(),
+        ("clear", _) if is_yes(&value) || is_no(&value) => *slot = is_yes(&value).into(),
+        ("clear", _) => return Err(format!("clear must be true or false, not {value:?}")),
+        _ => *slot = value.into(),
+    }
+    Ok(())
+}
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@
 pub mod account;
 pub mod actions;
 mod filter;
+mod json;
 pub mod message;
 pub mod publication;
 pub mod stream;
