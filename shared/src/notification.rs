@@ -173,7 +173,8 @@ pub fn is_url(text: &str) -> bool {
         && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
-fn is_markdown(content_type: &str) -> bool {
+/// Whether a `Content-Type` is `text/markdown`, in any case and with any parameters.
+pub fn is_markdown(content_type: &str) -> bool {
     let media_type = content_type.split(';').next().unwrap_or_default();
     media_type.trim().eq_ignore_ascii_case("text/markdown")
 }

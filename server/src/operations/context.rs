@@ -9,6 +9,7 @@ use crate::cluster::questions::Question;
 use crate::cluster::ServerManager;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
+use crate::services::pool::{Pool, Priority};
 use crate::services::{Answers, Asked, Finished, LookUp, NewQuestion, ReplyTo, Services};
 use crate::store::Store;
 use event_listener::Event;
@@ -52,6 +53,8 @@ pub struct Server {
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
     pub passwords: Passwords,
+    /// The thread that renders templates. Notifications wait for it, so it runs nothing else.
+    pub templates: Pool,
     /// The disk, unless the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
@@ -83,6 +86,7 @@ impl Server {
             acl: AclSync::new(cluster.clone()).into(),
             inboxes: Arc::default(),
             passwords: Passwords::default(),
+            templates: Pool::new(Priority::Normal),
             schedules: OnceLock::new(),
             engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
             hub,

@@ -43,7 +43,7 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
         return Err(Refusal::new(Code::NotAllowed, message));
     }
     caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
-    let (at_ms, delay) = due(&command.required("at")?, now_ms)?;
+    let (at_ms, delay) = parse_due(&command.required("at")?, now_ms)?;
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
@@ -87,7 +87,10 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
 }
 
 /// Parses a due time, in milliseconds since the Unix epoch. Also returns the delay if the time is relative.
-fn due(text: &str, now_ms: i64) -> Result<(i64, Option<Duration>)> {
+///
+/// # Errors
+/// `bad-argument` if the text is not a time, or the time is past or too far ahead.
+pub fn parse_due(text: &str, now_ms: i64) -> Result<(i64, Option<Duration>)> {
     let wrong = |why: String| Err(Refusal::bad_argument(why));
     let delay = duration::parse(text).ok();
     let relative = delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));

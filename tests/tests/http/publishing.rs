@@ -46,6 +46,7 @@ fn a_message_is_in_the_body_in_the_headers_in_the_query_or_in_json() {
         ("POST /a", &["Message: ignored"], "the body wins", "the body wins"),
         ("POST /a", &["Message: =?utf-8?b?VMO8cg==?="], "", "Tür"),
         ("POST /", &[], r#"{"topic":"a","message":"as JSON","title":null,"click":null}"#, "as JSON"),
+        ("POST /", &[], r#"{"Topic":"a","filename":"no.txt"}"#, "triggered"),
         ("POST /a", &[], &long, &long),
         (
             "POST /a",
@@ -69,7 +70,7 @@ fn wrong_requests_are_refused_with_the_numbers_that_clients_know() {
         ("POST /a", &["Actions: jump"], "x", 40018),
         ("POST /a", &["Icon: me.png"], "x", 40021),
         ("POST /a", &["Email: a@b"], "x", 40001),
-        ("POST /a", &["Delay: soon"], "x", 40000),
+        ("POST /a", &["Delay: soon"], "x", 40004),
         ("POST /a", &["Attach: door.jpg"], "x", 40013),
         ("POST /", &[], "{", 40024),
         ("POST /", &[], r#"{"topic":"a","priority":"5"}"#, 40024),
@@ -170,4 +171,50 @@ fn servers_of_matrix_and_monitoring_systems_publish_in_their_own_form() {
     assert_eq!((&sent["title"], &sent["message"]), (&json!("🚨 CPU"), &json!("90 %")));
     assert_eq!(hub.http("POST /ops?tpl=1&t=a&m={{.title}}", &[], alert).ok()["message"], "CPU");
     assert_eq!(hub.http("POST /ops?tpl=none-such", &[], alert).code(), 40047);
+}
+
+#[test]
+fn every_field_may_be_a_template_and_overrides_a_built_in_format() {
+    let hub = Hub::start();
+    let headers = [
+        "Title: Oven {{.id}}",
+        r#"Priority: {{if eq .status "firing"}}high{{else}}low{{end}}"#,
+        r#"Tags: {{join "," .tags}}"#,
+        "Click: https://ovens/{{.id}}",
+        "Icon: {{if .icon}}{{.icon}}{{end}}",
+        "Actions: view, Look, https://ovens/{{.id}}",
+        "Attach: https://ovens/{{.id}}.jpg",
+    ];
+    let body = json!({
+        "status": "firing", "title": "Hot", "message": "312", "externalURL": "https://grafana", "id": 12345678, "tags": ["a", "b"],
+    });
+    let sent = hub.http("POST /ops?template=grafana", &headers, body.to_string()).ok();
+    assert_eq!(
+        json!(["title", "message", "priority", "tags", "click", "icon"].map(|field| &sent[field])),
+        json!(["Oven 12345678", "312", 4, ["a", "b"], "https://ovens/12345678", null])
+    );
+    assert_eq!(sent["actions"][0]["url"], "https://ovens/12345678");
+    assert_eq!(sent["attachment"]["name"], "12345678.jpg");
+}
+
+#[test]
+fn a_header_named_event_does_not_hide_the_text() {
+    let hub = Hub::start();
+    let body = json!({"channel": "ops", "data": "order 7", "headers": {"event": "created"}});
+    hub.http("POST /v1/publish", &[], body.to_string()).ok();
+    let polled = hub.stream("/ops/json?poll=1", &[]).must_line();
+    assert!(polled.contains(r#""event":"message","topic":"ops","message":"order 7""#), "{polled}");
+    assert_eq!(hub.stream("/ops/raw?poll=1", &[]).must_line(), "order 7");
+}
+
+#[test]
+fn the_open_event_has_the_present_time_and_the_cursor_of_the_replay() {
+    let hub = Hub::start();
+    let sent = hub.http("POST /ops", &[], "before").ok();
+    let open: serde_json::Value =
+        serde_json::from_str(&hub.stream("/ops/json?since=all", &[]).must_line()).expect("JSON");
+    assert!(open["time"].as_u64() >= sent["time"].as_u64(), "{open}");
+
+    let cursor = hub.stream("/ops/sse?since=all", &[]).must_line().replace("id:", "Last-Event-ID:");
+    assert_eq!(hub.stream("/ops/raw?poll=1", &[&cursor]).must_line(), "before");
 }

@@ -31,10 +31,10 @@ fn templates_and_json_bodies_take_bounded_memory() {
     let before = hub.process().peak_rss();
     let template = "{{.}}".repeat(200);
     for body in [json!("é".repeat(400_000)), json!(["é".repeat(400_000)])] {
-        let sent =
-            hub.http(&format!("POST /ops?tpl=1&m={template}&t={template}"), &[], body.to_string()).ok();
-        assert_eq!(sent["message"].as_str().unwrap().chars().count(), 2000);
-        assert_eq!(sent["title"].as_str().unwrap().len(), 1024);
+        let sent = hub.http(&format!("POST /ops?tpl=1&m={template}&t={template}"), &[], body.to_string());
+        assert_eq!(sent.code(), 40041);
+        let copies = format!("POST /ops?tpl=1&m={{{{print{}}}}}", "+.".repeat(4000));
+        assert_eq!(hub.http(&copies, &[], body.to_string()).code(), 40045);
     }
     let objects = format!("[{}0]", r#"{"":0},"#.repeat(140_000));
     for start in ["POST /ops?tpl=github", "POST /_matrix/push/v1/notify"] {

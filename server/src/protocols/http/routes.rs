@@ -3,7 +3,7 @@
 use super::commands::{self, Arguments};
 use super::connect::{upgrade, Connect};
 use super::files::{self, Upload};
-use super::ntfy::publication::{self, Publication};
+use super::ntfy::publication::{self, Draft, Publication};
 use super::ntfy::stream::{self, Subscribe};
 use super::ntfy::{account, message};
 use super::problem::Problem;
@@ -11,7 +11,8 @@ use super::request::{Request, MAX_HEAD};
 use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
 use super::session::{Session, Site};
 use super::{body, metrics, openapi, web};
-use crate::operations::{self, Asker, Call, Outcome};
+use crate::net::connection::answered;
+use crate::operations::{self, Asker, Call, Outcome, Slow};
 use crate::rt;
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -29,7 +30,6 @@ use hubbub_shared::Op;
 use hyper::body::Incoming;
 use hyper::{header, StatusCode};
 use serde_json::json;
-use std::borrow::Cow;
 
 /// From this many bytes on, parsing a body is long work. A guess at a tenth of a millisecond.
 const BULKY: usize = 32 << 10;
@@ -149,9 +149,9 @@ impl Session {
         let site = self.site.clone();
         let path: Vec<&str> = request.path.iter().map(|part| &**part).collect();
         let not_found = || Problem::new(40401, "there is no such page");
-        let read = |topic| publication::read(Cow::Borrowed(topic), request, Cow::Borrowed(body));
+        let read = |topic| self.complete(Draft::new(topic, request, body));
         let publication = match (request.method, &path[..]) {
-            ("PUT" | "POST", []) => publication::read_json(request, body)?,
+            ("PUT" | "POST", []) => self.complete(Draft::from_json(request, body)?).await?,
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
                 match publication::from_matrix(body, &self.url(request))? {
                     Ok(publication) => publication,
@@ -171,14 +171,14 @@ impl Session {
                 if request.is_head {
                     return Err(Problem::new(40500, "a HEAD request cannot publish"));
                 }
-                read(topic)?
+                read(topic).await?
             }
             ("GET", _) => {
                 return Box::pin(self.route_get(&site, &path, request)).await?.ok_or_else(not_found)
             }
-            ("PUT" | "POST", [topic]) => read(topic)?,
+            ("PUT" | "POST", [topic]) => read(topic).await?,
             ("PUT" | "POST", [topic, sequence]) => {
-                let mut publication = read(topic)?;
+                let mut publication = read(topic).await?;
                 publication.headers.set("sequence", publication::check_sequence(sequence)?);
                 publication
             }
@@ -332,6 +332,21 @@ impl Session {
             }
         })
         .await
+    }
+
+    /// Renders the templates of a draft on the worker thread, and validates it.
+    async fn complete<'a>(&self, mut draft: Draft<'_, 'a>) -> Result<Publication<'a>, Problem> {
+        if let Some(job) = draft.take_template() {
+            let server = &self.site.server;
+            // A JSON body names its channel, so `authorize_head` has not seen it.
+            self.caller.may(Right::Write, Kind::Channel, channel_str(&draft.channel)?, &server.access)?;
+            let rendering = Slow::start(&server.templates, &self.client, move || job.render())?;
+            answered(&self.client, || !self.client.is_waiting()).await;
+            let rendered =
+                rendering.take().ok_or_else(|| Problem::new(50001, "the template was not rendered"))?;
+            draft.set_rendered(rendered?);
+        }
+        draft.finish()
     }
 
     /// Publishes a message, now or later. The response repeats it. A file in the publication is the request's `body`.

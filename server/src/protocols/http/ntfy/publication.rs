@@ -3,12 +3,15 @@
 
 use super::super::problem::Problem;
 use super::super::request::{check_json_size, is_yes, Request};
-use super::{actions, message, template};
+use super::template::{self, Fields, Job};
+use super::{actions, json, message};
+use crate::operations::parse_due;
 use base64::prelude::{Engine, BASE64_STANDARD};
+use hubbub_hub::Now;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::notification::{self, Attachment};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::borrow::Cow;
 
 /// The longest text. What is longer is a file. ntfy has 4 KiB, but some of its clients send more.
@@ -67,83 +70,136 @@ pub fn names(field: &str) -> &'static [&'static str] {
     NAMES.iter().find(|(known, _)| *known == field).map_or(&[], |(_, names)| names)
 }
 
-/// Where the fields of a message come from.
-struct Fields<'r, 'a> {
+/// A request to publish, before its templates are rendered and its fields are validated.
+pub struct Draft<'r, 'a> {
+    /// The channel.
+    pub channel: Cow<'a, str>,
     request: &'r Request<'a>,
-    /// Those of a JSON body, which count before all others.
-    json: Map<String, Value>,
+    /// The fields from a JSON body or a template. They override parameters.
+    overrides: Fields,
+    body: Cow<'a, [u8]>,
 }
 
-impl<'a> Fields<'_, 'a> {
+impl<'r, 'a> Draft<'r, 'a> {
+    /// Reads a request whose body is the text, a file, or the data of a template.
+    pub fn new(channel: &'a str, request: &'r Request<'a>, body: &'a [u8]) -> Self {
+        Draft { channel: channel.into(), request, overrides: Fields::new(), body: body.into() }
+    }
+
+    /// Reads a request whose body is a JSON object. Its `message` takes the place of the body.
+    ///
+    /// # Errors
+    /// 413 if the body is too long, and 400 if it is not an object or a field has the wrong type.
+    pub fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, Problem> {
+        if body.len() > MAX_JSON {
+            return Err(Problem::new(
+                41303,
+                format!("the JSON of a message may have at most {MAX_JSON} bytes"),
+            ));
+        }
+        let wrong = |why: String| Problem::new(40024, why);
+        let value = json::parse(body).map_err(|error| wrong(format!("the body is not JSON: {error}")))?;
+        let mut members =
+            json::members(value).ok_or_else(|| wrong("the body is not a JSON object".into()))?;
+
+        let mut overrides = Fields::new();
+        let fields = NAMES.iter().map(|(field, _)| *field).filter(|field| !PARAMETERS_ONLY.contains(field));
+        for field in fields.chain(["topic"]) {
+            let Some(value) = members.remove(field) else { continue };
+            let text =
+                json_field(field, value).ok_or_else(|| wrong(format!("{field} has the wrong type")))?;
+            if !text.is_empty() {
+                overrides.insert(field, text);
+            }
+        }
+        let channel = overrides.remove("topic").unwrap_or_default().into();
+        let body = overrides.remove("message").unwrap_or_default().into_bytes().into();
+        Ok(Draft { channel, request, overrides, body })
+    }
+
+    /// Takes the body and the templates, if the request has any. The result of the job goes to [`Draft::set_rendered`].
+    pub fn take_template(&mut self) -> Option<Job> {
+        let name = self.get("template").filter(|_| !self.is_push())?.into_owned();
+        let fields =
+            template::FIELDS.iter().filter_map(|&field| Some((field, self.get(field)?.into_owned())));
+        Some(Job {
+            name,
+            fields: fields.collect(),
+            github_event: self.request.header("x-github-event").map(str::to_owned),
+            data: std::mem::take(&mut self.body).into_owned(),
+        })
+    }
+
+    /// Replaces fields by the output of their templates.
+    pub fn set_rendered(&mut self, fields: Fields) {
+        self.overrides.extend(fields);
+    }
+
+    /// Validates the fields. Fails with 400, and ntfy's code for the field.
+    pub fn finish(mut self) -> Result<Publication<'a>, Problem> {
+        let (channel, body) = (std::mem::take(&mut self.channel), std::mem::take(&mut self.body));
+        build(channel, &self, body)
+    }
+
     /// Whether the body is a UnifiedPush message, which is published verbatim.
     fn is_push(&self) -> bool {
         self.get("unifiedpush").is_some_and(|text| is_yes(&text))
             || self.request.header("content-encoding") == Some("aes128gcm")
     }
 
+    /// Returns a field without surrounding whitespace, unless it is empty.
     fn get(&self, field: &str) -> Option<Cow<'a, str>> {
-        match self.json.get(field) {
-            None | Some(Value::Null) => {}
-            Some(Value::String(text)) if text.is_empty() => {}
-            Some(Value::String(text)) => return Some(Cow::Owned(text.clone())),
-            Some(Value::Array(list)) if field == "tags" => {
-                let tags: Vec<&str> = list.iter().filter_map(Value::as_str).collect();
-                return Some(tags.join(",")).filter(|tags| !tags.is_empty()).map(Cow::Owned);
-            }
-            Some(other) => return Some(Cow::Owned(other.to_string())),
-        }
-        match field {
-            "priority" => self.request.priority(),
+        let text = match (self.overrides.get(field), field) {
+            (Some(text), _) => text.clone().into(),
+            (None, "priority") => self.request.priority()?,
             // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON has its own.
-            "message" => self.request.parameter(names(field)).map(|text| text.replace("\\n", "\n").into()),
-            _ => self.request.parameter(names(field)),
-        }
+            (None, "message") => unescape_line_breaks(&self.request.parameter(names(field))?).into(),
+            (None, _) => self.request.parameter(names(field))?,
+        };
+        let text = if text.trim().len() < text.len() { text.trim().to_owned().into() } else { text };
+        Some(text).filter(|text| !text.is_empty())
     }
+}
+
+/// Fields that mean nothing in a JSON body.
+const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
+
+/// Converts a JSON field to the text of its parameter, which is empty for the zero value. Returns `None` for a wrong type.
+fn json_field(field: &str, value: Value) -> Option<String> {
+    match (field, value) {
+        ("priority", value) => value.as_i64().map(|n| if n == 0 { String::new() } else { n.to_string() }),
+        ("markdown", value) => value.as_bool().map(|is_on| if is_on { "yes" } else { "" }.to_owned()),
+        ("tags", value) => {
+            let tags: Vec<Option<String>> = serde_json::from_value(value).ok()?;
+            Some(tags.into_iter().flatten().collect::<Vec<_>>().join(","))
+        }
+        ("actions", Value::Array(list)) if list.is_empty() => Some(String::new()),
+        ("actions", value) => value.is_array().then(|| value.to_string()),
+        (_, Value::String(text)) => Some(text),
+        _ => None,
+    }
+}
+
+/// Replaces `\n` by a line break, except within the `{{ }}` of a template, whose string literals have their own escapes.
+fn unescape_line_breaks(text: &str) -> String {
+    let unescape = |part: &str| {
+        let action = part.find("{{").filter(|_| part.ends_with("}}")).unwrap_or(part.len());
+        part[..action].replace("\\n", "\n") + &part[action..]
+    };
+    text.split_inclusive("}}").map(unescape).collect()
 }
 
 /// Whether a long body of this request would be stored as a file.
 pub fn may_be_file(request: &Request<'_>) -> bool {
-    let fields = Fields { request, json: Map::new() };
+    let draft = Draft::new("", request, &[]);
     matches!((request.method, &request.path[..]), ("PUT" | "POST", [topic]) if topic != "v1")
-        && !fields.is_push()
-        && fields.get("template").is_none()
-}
-
-/// Reads a message for a channel from a request.
-pub fn read<'a>(
-    channel: Cow<'a, str>,
-    request: &Request<'a>,
-    body: Cow<'a, [u8]>,
-) -> Result<Publication<'a>, Problem> {
-    build(channel, &Fields { request, json: Map::new() }, body)
-}
-
-/// Reads a message from a request whose body is a JSON object.
-pub fn read_json<'a>(request: &Request<'a>, body: &[u8]) -> Result<Publication<'a>, Problem> {
-    if body.len() > MAX_JSON {
-        return Err(Problem::new(41303, format!("the JSON of a message may have at most {MAX_JSON} bytes")));
-    }
-    let json: Map<String, Value> = serde_json::from_str(&lossy::decode(body))
-        .map_err(|error| Problem::new(40024, format!("the body is not a JSON object: {error}")))?;
-    let is_right = |(name, value): (&String, &Value)| match name.as_str() {
-        "priority" => value.is_number() || value.is_null(),
-        "tags" | "actions" => value.is_array() || value.is_null(),
-        "markdown" => value.is_boolean() || value.is_null(),
-        name if name == "topic" || NAMES.iter().any(|(known, _)| *known == name) => {
-            value.is_string() || value.is_null()
-        }
-        _ => true,
-    };
-    if let Some((name, _)) = json.iter().find(|pair| !is_right(*pair)) {
-        return Err(Problem::new(40024, format!("{name} has the wrong type")));
-    }
-    let channel = json.get("topic").and_then(Value::as_str).unwrap_or_default().to_owned();
-    build(channel.into(), &Fields { request, json }, Cow::Borrowed(&[]))
+        && !draft.is_push()
+        && draft.get("template").is_none()
 }
 
 fn build<'a>(
     channel: Cow<'a, str>,
-    fields: &Fields<'_, 'a>,
+    fields: &Draft<'_, 'a>,
     body: Cow<'a, [u8]>,
 ) -> Result<Publication<'a>, Problem> {
     let get = |field: &str| fields.get(field);
@@ -171,6 +227,7 @@ fn build<'a>(
     if let Some(url) = get("click") {
         set("click", &url);
     }
+    let mut linked_file = None;
     for (name, code) in [("icon", 40021), ("attach", 40013)] {
         let Some(url) = get(name) else { continue };
         if !url.starts_with("http://") && !url.starts_with("https://") {
@@ -183,28 +240,32 @@ fn build<'a>(
             set(name, &url);
             continue;
         }
-        let last = url.split(['?', '#']).next().and_then(|path| path.rsplit('/').next());
-        let last = last.filter(|name| !name.is_empty()).unwrap_or("attachment");
-        let name = get("filename").map_or_else(|| last.to_owned(), Cow::into_owned);
+        let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
+        linked_file = Some(name.clone());
         let file = Attachment { name, url: url.into_owned(), media_type: None, size: None, expires: None };
         set("attachment", &serde_json::to_string(&file).unwrap_or_default());
     }
     if let Some(text) = get("actions") {
         let actions = actions::read(&text).map_err(|why| Problem::new(40018, why))?;
-        set("actions", &serde_json::to_string(&actions).unwrap_or_default());
+        if !actions.is_empty() {
+            set("actions", &serde_json::to_string(&actions).unwrap_or_default());
+        }
     }
     if get("markdown").is_some_and(|text| is_yes(&text))
-        || fields.request.header("content-type").is_some_and(|kind| kind.starts_with("text/markdown"))
+        || fields.request.header("content-type").is_some_and(notification::is_markdown)
     {
         set("content-type", "text/markdown");
     }
     if let Some(sequence) = get("sequence_id") {
         set("sequence", check_sequence(&sequence)?);
     }
-    publication.at = get("delay").map(Cow::into_owned);
+    if let Some(at) = get("delay") {
+        parse_due(&at, Now::read().unix_ms).map_err(|refusal| Problem::new(40004, refusal.message))?;
+        publication.at = Some(at.into_owned());
+    }
 
     let message = get("message").map(Cow::into_owned);
-    if fields.is_push() {
+    if fields.is_push() && !body.is_empty() {
         publication.text = match into_text(body) {
             Ok(text) => text,
             Err(bytes) => {
@@ -214,19 +275,11 @@ fn build<'a>(
         };
         return Ok(publication);
     }
-    if let Some(name) = get("template") {
-        let title = get("title");
-        let filled = template::fill(&name, title.as_deref(), message.as_deref(), &body)?;
-        for (name, value) in [("title", filled.title), ("click", filled.click)] {
-            if let Some(value) = value {
-                set(name, &value);
-            }
-        }
-        publication.text = filled.text.into();
-        return Ok(publication);
-    }
-    let filename = get("filename").filter(|_| publication.headers.get("attachment").is_none());
-    let body = match (filename, body.len() > MAX_TEXT) {
+    // Neither the `message` of a JSON body nor the data of a template is a file.
+    let may_be_file = !fields.request.path.is_empty() && get("template").is_none();
+    let filename = get("filename").filter(|_| may_be_file && linked_file.is_none());
+    let is_long = may_be_file && body.len() > MAX_TEXT;
+    let body = match (filename, is_long) {
         (None, false) => into_text(body).or_else(|bytes| {
             if lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none() {
                 Ok(lossy::decode(&bytes).into_owned().into())
@@ -243,15 +296,21 @@ fn build<'a>(
             message
         }
     };
-    publication.text = text.map_or_else(
-        || match &publication.file {
-            Some((name, _)) if !name.is_empty() => format!("You received a file: {name}").into(),
-            Some(_) => "You received a file".into(),
-            None => "triggered".into(),
-        },
-        Cow::Owned,
-    );
+    let file = publication.file.as_ref().map(|(name, _)| &**name).or(linked_file.as_deref());
+    publication.text = match (text, file) {
+        (Some(text), _) => text.into(),
+        (None, Some("")) => "You received a file".into(),
+        (None, Some(name)) => format!("You received a file: {name}").into(),
+        (None, None) => "triggered".into(),
+    };
     Ok(publication)
+}
+
+/// Returns the decoded last segment of a URL's path.
+fn file_name(url: &str) -> String {
+    let segments = url.split(['?', '#']).next().unwrap_or_default().split('/').skip(3);
+    let last = segments.filter(|segment| !segment.is_empty()).last().unwrap_or("attachment");
+    percent_encoding::percent_decode_str(last).decode_utf8_lossy().into_owned()
 }
 
 fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {

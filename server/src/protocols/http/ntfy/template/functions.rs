@@ -1,0 +1,237 @@
+//! The functions of templates: Go's own, and the common ones of Sprig, which ntfy offers. A function whose result can be larger
+//! than its arguments charges the sandbox's budget before it allocates.
+
+use super::sandbox::{charge, weight};
+use gtmpl_ng::{funcs, Func, FuncError, Number, NumberKind, Value};
+use serde_json::Value as Json;
+
+type Result<T = Value> = std::result::Result<T, FuncError>;
+
+/// How much escaping can enlarge a text: `\u003C` for `<`.
+const MAX_ESCAPE: usize = 6;
+/// The largest width or precision in `printf`.
+const MAX_WIDTH: usize = 999;
+
+/// The functions that are added to gtmpl's, or replace them.
+pub const ALL: &[(&str, Func)] = &[
+    ("print", |args| expanding(args, funcs::print)),
+    ("println", |args| expanding(args, funcs::println)),
+    ("printf", |args| expanding(args, printf)),
+    ("html", |args| expanding(args, funcs::html)),
+    ("js", |args| expanding(args, funcs::js)),
+    ("urlquery", |args| expanding(args, funcs::urlquery)),
+    // Strings.
+    ("toString", |args| strings(args, |[text]| text)),
+    ("upper", |args| strings(args, |[text]| text.to_uppercase())),
+    ("lower", |args| strings(args, |[text]| text.to_lowercase())),
+    ("title", |args| strings(args, |[text]| title(&text))),
+    ("quote", |args| strings(args, |[text]| Json::from(text).to_string())),
+    ("trim", |args| strings(args, |[text]| text.trim().to_owned())),
+    ("trimPrefix", |args| strings(args, |[end, text]| text.strip_prefix(&end).unwrap_or(&text).to_owned())),
+    ("trimSuffix", |args| strings(args, |[end, text]| text.strip_suffix(&end).unwrap_or(&text).to_owned())),
+    ("contains", |args| strings(args, |[part, text]| text.contains(&part))),
+    ("hasPrefix", |args| strings(args, |[part, text]| text.starts_with(&part))),
+    ("hasSuffix", |args| strings(args, |[part, text]| text.ends_with(&part))),
+    ("trunc", trunc),
+    ("repeat", repeat),
+    ("replace", replace),
+    ("splitList", split_list),
+    ("join", join),
+    ("toJSON", |args| expanding(args, |args| Ok(format!("{}", to_json(&exactly::<1>(args)?[0])).into()))),
+    // Conditions.
+    ("default", |args| funcs::or(&args.iter().rev().cloned().collect::<Vec<_>>())),
+    ("coalesce", funcs::or),
+    ("empty", funcs::not),
+    ("ternary", |args| {
+        exactly(args).map(|[yes, no, is]| if *is == Value::Bool(true) { yes } else { no }.clone())
+    }),
+    // Lists and maps.
+    ("list", |args| Ok(Value::Array(args.to_vec()))),
+    ("first", |args| Ok(items(&exactly::<1>(args)?[0])?.first().cloned().unwrap_or(Value::Nil))),
+    ("last", |args| Ok(items(&exactly::<1>(args)?[0])?.last().cloned().unwrap_or(Value::Nil))),
+    ("has", |args| exactly(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))),
+    ("hasKey", has_key),
+    // Numbers. As in Sprig, arithmetic drops fractions.
+    ("int", |args| exactly(args).map(|[value]| integer(value).into())),
+    ("float64", |args| exactly(args).map(|[value]| float(value).into())),
+    ("add", |args| integers(args, i64::checked_add)),
+    ("sub", |args| integers(args, i64::checked_sub)),
+    ("mul", |args| integers(args, i64::checked_mul)),
+    ("div", |args| integers(args, i64::checked_div)),
+    ("mod", |args| integers(args, i64::checked_rem)),
+    ("max", |args| integers(args, |a, b| Some(a.max(b)))),
+    ("min", |args| integers(args, |a, b| Some(a.min(b)))),
+    ("floor", |args| exactly(args).map(|[value]| float(value).floor().into())),
+    ("ceil", |args| exactly(args).map(|[value]| float(value).ceil().into())),
+    ("round", round),
+];
+
+/// Converts JSON. Unlike in ntfy, integers stay integers, so that an id is not printed as `1.234567e+06`.
+pub fn from_json(json: Json) -> Value {
+    match json {
+        Json::Null => Value::Nil,
+        Json::Bool(value) => value.into(),
+        Json::Number(number) => {
+            number.as_i64().map_or_else(|| number.as_f64().unwrap_or(0.0).into(), Into::into)
+        }
+        Json::String(text) => text.into(),
+        Json::Array(items) => Value::Array(items.into_iter().map(from_json).collect()),
+        Json::Object(map) => Value::Map(map.into_iter().map(|(key, item)| (key, from_json(item))).collect()),
+    }
+}
+
+fn to_json(value: &Value) -> Json {
+    match value {
+        Value::Bool(value) => (*value).into(),
+        Value::Number(number) => number.as_i64().map_or_else(|| float(value).into(), Into::into),
+        Value::String(text) => text.as_str().into(),
+        Value::Array(items) => items.iter().map(to_json).collect(),
+        Value::Map(map) => map.iter().map(|(key, item)| (key.clone(), to_json(item))).collect(),
+        _ => Json::Null,
+    }
+}
+
+fn error(message: &str) -> FuncError {
+    FuncError::Generic(message.to_owned())
+}
+
+fn exactly<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
+    args.try_into().map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
+}
+
+/// Calls a function whose result is at most [`MAX_ESCAPE`] times as large as its arguments.
+fn expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Result {
+    charge(MAX_ESCAPE * args.iter().map(weight).sum::<usize>())?;
+    function(args)
+}
+
+fn strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
+    expanding(args, |args| Ok(function(exactly(args)?.each_ref().map(text)).into()))
+}
+
+fn integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Result {
+    let (first, rest) = args.split_first().ok_or_else(|| error("a number is missing"))?;
+    let result = rest.iter().map(integer).try_fold(integer(first), operation);
+    result.map(Into::into).ok_or_else(|| error("overflow, or division by zero"))
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Nil | Value::NoValue => String::new(),
+        other => other.to_string(),
+    }
+}
+
+fn float(value: &Value) -> f64 {
+    match value {
+        Value::Number(number) => match number.kind() {
+            NumberKind::Unsigned(number) => number as f64,
+            NumberKind::Signed(number) => number as f64,
+            NumberKind::Float(number) => number,
+        },
+        Value::String(text) => text.parse().unwrap_or(0.0),
+        _ => 0.0,
+    }
+}
+
+fn integer(value: &Value) -> i64 {
+    let exact = if let Value::Number(number) = value { number.as_i64() } else { None };
+    exact.unwrap_or_else(|| float(value) as i64)
+}
+
+fn items(value: &Value) -> Result<&[Value]> {
+    match value {
+        Value::Array(items) => Ok(items),
+        Value::Nil | Value::NoValue => Ok(&[]),
+        _ => Err(error("a list is expected")),
+    }
+}
+
+/// Go's `printf`, with bounded padding. `%f` also takes integers, because JSON does not distinguish `20` from `20.0`.
+fn printf(args: &[Value]) -> Result {
+    let Some(Value::String(format)) = args.first() else { return funcs::printf(args) };
+    let mut args = args.to_vec();
+    let (mut rest, mut operands) = (format.as_str(), args.iter_mut().skip(1));
+    while let Some((_, after)) = rest.split_once('%') {
+        let mut tail = after.trim_start_matches(|c: char| "#+- .".contains(c) || c.is_ascii_digit()).chars();
+        let flags = &after[..after.len() - tail.as_str().len()];
+        let verb = tail.next();
+        rest = tail.as_str();
+
+        let mut numbers = flags.split(|c: char| !c.is_ascii_digit()).filter(|digits| !digits.is_empty());
+        if matches!(verb, Some('*' | '['))
+            || numbers.any(|digits| !digits.parse().is_ok_and(|n: usize| n <= MAX_WIDTH))
+        {
+            return Err(error("printf takes widths up to 999, and neither * nor [n]"));
+        }
+        charge(2 * MAX_WIDTH)?;
+        let Some(operand) = (verb != Some('%')).then(|| operands.next()).flatten() else { continue };
+        match operand {
+            // Go would pad each element.
+            Value::Array(_) | Value::Map(_) => *operand = operand.to_string().into(),
+            Value::Number(_) if verb.is_some_and(|verb| "eEfFgG".contains(verb)) => {
+                *operand = Value::Number(Number::float(float(operand)));
+            }
+            _ => {}
+        }
+    }
+    // After a malformed verb, gtmpl may pair verbs and operands differently.
+    for operand in operands {
+        *operand = operand.to_string().into();
+    }
+    funcs::printf(&args)
+}
+
+fn title(text: &str) -> String {
+    let capitalize = |word: &str| {
+        let mut chars = word.chars();
+        chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).collect::<String>()
+    };
+    text.split_inclusive(|c: char| c.is_whitespace() || c == '-').map(capitalize).collect()
+}
+
+/// Keeps the first characters of a text, or the last ones if the count is negative.
+fn trunc(args: &[Value]) -> Result {
+    let [count, value] = exactly(args)?;
+    let (count, text) = (integer(count), text(value));
+    let kept = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let skipped = if count < 0 { text.chars().count().saturating_sub(kept) } else { 0 };
+    Ok(text.chars().skip(skipped).take(kept).collect::<String>().into())
+}
+
+fn repeat(args: &[Value]) -> Result {
+    let [count, value] = exactly(args)?;
+    let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
+    charge(count.saturating_mul(text.len()))?;
+    Ok(text.repeat(count).into())
+}
+
+fn replace(args: &[Value]) -> Result {
+    let [old, new, text] = exactly(args)?.each_ref().map(text);
+    charge(text.matches(&old).count().saturating_mul(new.len()))?;
+    Ok(text.replace(&old, &new).into())
+}
+
+fn split_list(args: &[Value]) -> Result {
+    let [separator, text] = exactly(args)?.each_ref().map(text);
+    charge(text.split(&separator).count() * size_of::<Value>())?;
+    Ok(Value::Array(text.split(&separator).map(Into::into).collect()))
+}
+
+fn join(args: &[Value]) -> Result {
+    let [separator, list] = exactly(args)?;
+    let (separator, items) = (text(separator), items(list)?);
+    charge(items.len().saturating_mul(separator.len()))?;
+    Ok(items.iter().map(text).collect::<Vec<_>>().join(&separator).into())
+}
+
+fn has_key(args: &[Value]) -> Result {
+    let [map, key] = exactly(args)?;
+    Ok(matches!(map, Value::Map(map) if map.contains_key(&text(key))).into())
+}
+
+fn round(args: &[Value]) -> Result {
+    let [value, places] = exactly(args)?;
+    let scale = 10_f64.powf(float(places).trunc());
+    Ok(((float(value) * scale).round() / scale).into())
+}

@@ -1,0 +1,63 @@
+//! Turns the JSON that other programs send into the fields of a message, with Go templates or a built-in format. Rendering
+//! blocks, so the handler runs it on a worker thread.
+
+mod functions;
+mod sandbox;
+mod webhooks;
+
+use super::super::problem::Problem;
+use super::super::request::{check_json_size, is_yes};
+use super::json;
+use sandbox::Sandbox;
+use std::collections::BTreeMap;
+
+/// The fields that may be templates.
+pub const FIELDS: [&str; 10] =
+    ["title", "message", "priority", "tags", "click", "icon", "actions", "attach", "filename", "delay"];
+
+/// The values of a message's fields, by their JSON keys.
+pub type Fields = BTreeMap<&'static str, String>;
+
+/// The input of one rendering.
+pub struct Job {
+    /// The parameter `template`: the name of a built-in format, or `yes`.
+    pub name: String,
+    /// The fields that the sender has set. Each is a template, and overrides the built-in format.
+    pub fields: Fields,
+    /// The header `X-GitHub-Event`.
+    pub github_event: Option<String>,
+    /// The JSON that fills the templates.
+    pub data: Vec<u8>,
+}
+
+impl Job {
+    /// Renders all fields.
+    ///
+    /// # Errors
+    /// 400 if the name is unknown, the data is not JSON, or a template is invalid or exceeds a limit. 413 if the data has too
+    /// many values.
+    pub fn render(self) -> Result<Fields, Problem> {
+        check_json_size(&self.data)?;
+        let data = json::parse(&self.data)
+            .map_err(|error| Problem::new(40042, format!("a template needs a JSON body: {error}")))?;
+        let mut rendered = match self.name.as_str() {
+            "alertmanager" => webhooks::alertmanager(&data),
+            "grafana" => webhooks::grafana(&data),
+            "github" => webhooks::github(&data, self.github_event.as_deref()),
+            name if is_yes(name) => Fields::new(),
+            name => {
+                let known = "yes, grafana, alertmanager and github are known";
+                return Err(Problem::new(40047, format!("there is no template {name:?}: {known}")));
+            }
+        };
+
+        let sandbox = Sandbox::new(data);
+        for (field, template) in self.fields {
+            let text = sandbox.render(&template).map_err(|problem| {
+                Problem::new(problem.code, format!("in the template for {field}: {}", problem.message))
+            })?;
+            rendered.insert(field, text);
+        }
+        Ok(rendered)
+    }
+}

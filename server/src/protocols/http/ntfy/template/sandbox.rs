@@ -1,0 +1,296 @@
+//! Runs untrusted Go templates within limits on time, output, memory and stack.
+//!
+//! gtmpl bounds output, iterations and time. But it copies a value on each use, and recurses without a limit, so
+//! `{{print . . .}}` could exhaust the memory and `{{(((…` the stack. [`instrument`] therefore checks the nesting first, and
+//! routes every reference to data through a function that charges the copy to a budget.
+
+use super::super::super::problem::Problem;
+use super::super::publication::MAX_TEXT;
+use super::functions;
+use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// Bytes that the templates of one message may copy or create in total: twice the largest JSON tree.
+const MAX_COPIED: usize = 16 << 20;
+/// Loop iterations of one template: more than the values of the largest JSON tree.
+const MAX_ITERATIONS: usize = 100_000;
+/// The time for all templates of one message. Ordinary ones take a millisecond.
+const MAX_TIME: Duration = Duration::from_secs(2);
+/// Levels of blocks, `else` branches and parentheses together. Fits into a 2 MiB stack without optimization.
+const MAX_DEPTH: usize = 32;
+/// Bytes of an error message of gtmpl, which may quote the data.
+const MAX_ERROR: usize = 300;
+/// The name of the function that [`instrument`] inserts.
+const METER: &str = "_meter";
+
+thread_local! {
+    /// What is left of [`MAX_COPIED`]. gtmpl takes function pointers, which cannot capture it.
+    static BUDGET: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The data and the limits that the templates of one message share. A thread uses one at a time.
+pub struct Sandbox {
+    data: Context,
+    deadline: Instant,
+}
+
+impl Sandbox {
+    /// Starts the clock, and resets this thread's memory budget.
+    pub fn new(data: serde_json::Value) -> Sandbox {
+        BUDGET.set(MAX_COPIED);
+        Sandbox { data: Context::from(functions::from_json(data)), deadline: Instant::now() + MAX_TIME }
+    }
+
+    /// Renders a template. The errors have ntfy's codes.
+    pub fn render(&self, source: &str) -> Result<String, Problem> {
+        if !source.contains("{{") {
+            return Ok(source.to_owned());
+        }
+
+        // The budget replaces gtmpl's limit on the results of functions.
+        let limits = Limits::unlimited()
+            .with_total_iterations(MAX_ITERATIONS)
+            .with_deadline(self.deadline.saturating_duration_since(Instant::now()));
+        let mut template = Template::with_limits(limits);
+        template.add_funcs(functions::ALL);
+        template.add_func(METER, meter);
+        template.parse(instrument(source)?).map_err(|error| problem(40043, &error))?;
+
+        let mut buffer = vec![0; MAX_TEXT + 1];
+        let mut free = &mut buffer[..];
+        let result = template.execute(&mut free, &self.data);
+        let Some(length) = (!free.is_empty()).then(|| MAX_TEXT + 1 - free.len()) else {
+            return Err(Problem::new(40041, format!("the output may have at most {MAX_TEXT} bytes")));
+        };
+        result.map_err(|error| problem(40045, &error))?;
+        Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
+    }
+}
+
+/// Takes `bytes` from the budget, or fails if it has fewer.
+pub fn charge(bytes: usize) -> Result<(), FuncError> {
+    let left = BUDGET.get().checked_sub(bytes);
+    BUDGET.set(left.ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?);
+    Ok(())
+}
+
+/// Estimates the bytes of a copy of `value`.
+pub fn weight(value: &Value) -> usize {
+    let heap = match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(weight).sum(),
+        // A hash table is up to half empty, and has at least four slots.
+        Value::Map(map) => {
+            map.iter().map(|(key, item)| 2 * size_of::<Value>() + key.len() + weight(item)).sum()
+        }
+        _ => 0,
+    };
+    size_of::<Value>() + heap
+}
+
+fn meter(args: &[Value]) -> Result<Value, FuncError> {
+    let [value] = args else { return Err(FuncError::ExactlyXArgs(METER.to_owned(), 1)) };
+    charge(weight(value))?;
+    Ok(value.clone())
+}
+
+fn problem(code: u32, error: &impl ToString) -> Problem {
+    let mut message = error.to_string();
+    if message.len() > MAX_ERROR {
+        message.replace_range(message.floor_char_boundary(MAX_ERROR).., "…");
+    }
+    Problem::new(code, message)
+}
+
+/// Wraps each use of the dot, a field or a variable in a call of [`METER`]. Refuses deep nesting, and recursion as ntfy does.
+fn instrument(mut rest: &str) -> Result<String, Problem> {
+    let mut out = String::new();
+    // The depth outside of each open block or parenthesis.
+    let (mut depth, mut outer) = (0, Vec::new());
+    while let Some(start) = rest.find("{{") {
+        out.push_str(&rest[..start + 2]);
+        rest = &rest[start + 2..];
+        while !rest.is_empty() && !rest.starts_with("}}") {
+            let (token, after) = rest.split_at(token_length(rest));
+            rest = after;
+            match token {
+                "define" | "template" | "block" | "call" => {
+                    return Err(Problem::new(40044, format!("{token} is not allowed")));
+                }
+                // The `end` of the enclosing block also ends an `else if`.
+                "if" | "with" if out.trim_end().strip_suffix("else").is_some_and(starts_action) => depth += 1,
+                "if" | "with" | "range" | "(" => {
+                    outer.push(depth);
+                    depth += 1;
+                }
+                "end" | ")" => depth = outer.pop().unwrap_or(depth),
+                _ => {}
+            }
+            if depth > MAX_DEPTH {
+                return Err(Problem::new(40043, format!("it may be nested at most {MAX_DEPTH} levels deep")));
+            }
+
+            let is_declared = || [":=", "=", ","].iter().any(|sign| after.trim_start().starts_with(sign));
+            let is_reference = match token.as_bytes() {
+                [b'$', ..] => !is_declared(),
+                [b'.', b'0'..=b'9', ..] => false,
+                // The field of a result was charged with that result.
+                [b'.', ..] => !out.ends_with(')'),
+                _ => false,
+            };
+            if is_reference {
+                out.extend(["(", METER, " ", token, ")"]);
+            } else if token.starts_with(['"', '\'', '`']) {
+                let literal =
+                    requote(token).ok_or_else(|| Problem::new(40043, "a quoted literal is malformed"))?;
+                out.push_str(&literal);
+            } else {
+                out.push_str(if token.starts_with("/*") { "/**/" } else { token });
+            }
+        }
+    }
+    Ok(out + rest)
+}
+
+/// Rewrites a quoted literal in the subset of Go's syntax that gtmpl reads correctly. Returns `None` if it is malformed.
+///
+/// gtmpl 1.0 takes `\\"` for an escaped quote, which would hide code from [`instrument`], and loops forever on `"\x"`.
+fn requote(literal: &str) -> Option<String> {
+    let (quote, rest) = literal.split_at(1);
+    let body = rest.strip_suffix(quote)?;
+    let text = if quote == "`" { body.to_owned() } else { unescape(body)? };
+    if quote == "'" {
+        return text.parse::<char>().ok().map(|c| u32::from(c).to_string());
+    }
+
+    let escaped = text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+    Some(match escaped.strip_suffix(r"\\") {
+        Some(start) => format!(r#""{start}\x5c""#),
+        None => format!(r#""{escaped}""#),
+    })
+}
+
+/// Decodes the escapes of a Go string, except octal ones and the control characters `\a`, `\b`, `\f` and `\v`.
+fn unescape(mut rest: &str) -> Option<String> {
+    let mut bytes = Vec::new();
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        bytes.extend(plain.bytes());
+        let hex = |digits: usize| u32::from_str_radix(escape.get(1..=digits)?, 16).ok();
+        let (code, length) = match escape.chars().next()? {
+            'n' => ('\n'.into(), 1),
+            'r' => ('\r'.into(), 1),
+            't' => ('\t'.into(), 1),
+            same @ ('\\' | '"' | '\'') => (same.into(), 1),
+            'x' => (hex(2)?, 3),
+            'u' => (hex(4)?, 5),
+            'U' => (hex(8)?, 9),
+            _ => return None,
+        };
+        if escape.starts_with('x') {
+            bytes.push(u8::try_from(code).ok()?);
+        } else {
+            bytes.extend(char::from_u32(code)?.to_string().bytes());
+        }
+        rest = &escape[length..];
+    }
+    bytes.extend(rest.bytes());
+    String::from_utf8(bytes).ok()
+}
+
+/// Whether `text` ends with the opening delimiter of an action.
+fn starts_action(text: &str) -> bool {
+    text.trim_end().trim_end_matches('-').ends_with("{{")
+}
+
+/// Returns the bytes of the first token of an action's text: a literal, a comment, a name with its fields, or one character.
+fn token_length(text: &str) -> usize {
+    let is_name = |c: char| c.is_alphanumeric() || c == '_';
+    let mut chars = text.char_indices();
+    let Some((_, first)) = chars.next() else { return 0 };
+    let end = match first {
+        '"' | '\'' | '`' => {
+            let mut is_escaped = false;
+            let closing = chars.find(|&(_, c)| {
+                let closes = c == first && !is_escaped;
+                is_escaped = c == '\\' && !is_escaped && first != '`';
+                closes
+            });
+            closing.map(|(at, _)| at + 1)
+        }
+        '/' if text.starts_with("/*") => text[2..].find("*/").map(|at| at + 4),
+        '.' | '$' | '0'..='9' => chars.find(|&(_, c)| !is_name(c) && c != '.').map(|(at, _)| at),
+        _ if is_name(first) => chars.find(|&(_, c)| !is_name(c)).map(|(at, _)| at),
+        _ => Some(first.len_utf8()),
+    };
+    end.unwrap_or(text.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    fn render(source: &str) -> Result<String, Problem> {
+        Sandbox::new(json!({"a": {"b": "x"}, "list": [1, 2], "big": "y".repeat(1 << 20)})).render(source)
+    }
+
+    #[test]
+    fn instrumentation_does_not_change_the_result() {
+        for (source, wanted) in [
+            ("{{.a.b}} . $ {{$.a.b}}{{(.a).b}}", "x . $ xx"),
+            (r#"{{"}} .a \" $"}}{{`\`}}{{'"'}}{{.a.b}}"#, r#"}} .a " $\34x"#),
+            (r#"{{"\\"}}{{"\\\"\u00fc!\xc3\xa9\n"}}"#, "\\\\\"ü!é\n"),
+            ("{{/* \" }} */}}{{- .a.b -}} {{.5}}", "x0.5"),
+            ("{{$n := 0}}{{range $i, $v := .list}}{{$n = add $n $v $i}}{{end}}{{$n}}", "4"),
+            ("{{if .none}}1{{else if .a}}{{with .a}}{{.b | upper}}{{end}}{{end}}", "X"),
+        ] {
+            assert_eq!(render(source).as_deref(), Ok(wanted), "{source}");
+        }
+    }
+
+    #[test]
+    fn copies_are_charged_to_the_budget() {
+        for source in [
+            format!("{{{{eq {}}}}}", ". ".repeat(100)),
+            "{{$copy := $.big}}".repeat(100),
+            "{{range 100}}{{if $}}{{end}}{{end}}".to_owned(),
+            r#"{{$s := "\\"}}{{range 64}}{{$s = js $s}}{{end}}"#.to_owned(),
+            r#"{{replace "y" .big .big}}"#.to_owned(),
+            r#"{{splitList "y" .big | len}}"#.to_owned(),
+            r#"{{repeat 1000000000 "x"}}"#.to_owned(),
+        ] {
+            let problem = render(&source).expect_err(&source);
+            assert!(problem.message.contains("too much memory"), "{source:.40}: {problem:?}");
+        }
+    }
+
+    #[test]
+    fn loops_output_and_nesting_are_bounded() {
+        let nested = |open: &str, close: &str, n| format!("{}1{}", open.repeat(n), close.repeat(n));
+        for (source, code) in [
+            ("{{range 9999}}{{range 9999}}{{end}}{{end}}".to_owned(), 40045),
+            (r#"{{printf "%999999d" .list}}"#.to_owned(), 40045),
+            ("{{.big}}".to_owned(), 40041),
+            (r#"{{"\x"}}"#.to_owned(), 40043),
+            ("{{print (1).(1).}}".to_owned(), 40043),
+            ("{{print 1..}}".to_owned(), 40043),
+            (format!("{{{{{}}}}}", nested("(", ")", 8000)), 40043),
+            (format!("{{{{if 0}}}}{}{{{{end}}}}", "{{else if 0}}".repeat(4000)), 40043),
+            (r#"{{define "a"}}{{template "a"}}{{end}}"#.to_owned(), 40044),
+        ] {
+            assert_eq!(render(&source).expect_err(&source).code, code, "{source:.40}");
+        }
+        assert_eq!(render(&nested("{{range 1}}", "{{end}}", MAX_DEPTH)).as_deref(), Ok("1"));
+        assert_eq!(render(&format!("{{{{{}}}}}", nested("(add ", ")", MAX_DEPTH))).as_deref(), Ok("1"));
+        assert_eq!(render(&"{{if 0}}{{else if 0}}{{end}}".repeat(100)).as_deref(), Ok(""));
+    }
+
+    proptest! {
+        #[test]
+        fn no_template_panics(source in r#"(\{\{|\}\}|if |end|else |range |/\*|\*/|[-.$a1xué"'`\\()|:=, ]){0,20}"#) {
+            let _ = Sandbox::new(json!({"a": [1]})).render(&format!("{{{{{source}"));
+        }
+    }
+}
