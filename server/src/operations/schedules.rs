@@ -152,6 +152,25 @@ pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
     later(call.asker(), list, |_, list| Ok(Outcome::Reply(Reply::Schedules(list?))))
 }
 
+/// Lists the scheduled messages that subscriptions to `patterns` would receive, in half of the free room of the caller's outbox.
+///
+/// # Errors
+/// `storage` if the database cannot be read.
+pub async fn scheduled_in(
+    server: &Server,
+    caller: &Caller,
+    patterns: Vec<Pattern>,
+) -> Result<SchedulesReply> {
+    // A server without a database has none.
+    let Ok(schedules) = server.schedules() else { return Ok(SchedulesReply::default()) };
+    let (client, access, login) = (caller.client()?, server.access.clone(), caller.login.clone());
+    let filter = move |channel: &str| {
+        patterns.iter().any(|pattern| pattern.matches(channel))
+            && access.may(login.as_deref(), None, Right::Read, Kind::Channel, channel).is_ok()
+    };
+    list(schedules.clone(), filter, client.outbox.room() / 2, client.tenant(), server.hub.name.clone()).await
+}
+
 /// Lists the schedules whose channels `filter` accepts, in at most `room` bytes. Others count towards no limit.
 async fn list(
     schedules: Schedules,

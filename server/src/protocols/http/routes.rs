@@ -300,10 +300,15 @@ impl Session {
     ) -> Result<Response, Problem> {
         let server = self.site.server.clone();
         let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
-        let subscribe = Subscribe::read(&server, &self.client, kind, topics, request)?;
+        let mut subscribe = Subscribe::read(&server, &self.client, kind, topics, request)?;
         if subscribe.reads_history_only() {
             // The status is the only failure that all clients understand.
             self.wait_for(operations::check_database(&server, &self.caller)).await?;
+        }
+        if let Some(patterns) = subscribe.wants_scheduled(request) {
+            subscribe.add_scheduled(
+                &self.wait_for(operations::scheduled_in(&server, &self.caller, patterns)).await?,
+            );
         }
         if !request.is_head {
             self.switch(upgrade.is_some(), |this, batch| {

@@ -10,11 +10,11 @@ use crate::net::websocket::{self, Received};
 use crate::operations::{follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Now, Subscription};
 use hubbub_shared::duration;
-use hubbub_shared::encoding::{MessageRef, Out};
+use hubbub_shared::encoding::{MessageRef, Out, Payload};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::{MessageId, LENGTH};
 use hubbub_shared::names::Pattern;
-use hubbub_shared::reply::Reply;
+use hubbub_shared::reply::{Reply, SchedulesReply};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -173,6 +173,8 @@ pub struct Stream {
     last_sign: Instant,
     awaits_pong: bool,
     is_over: bool,
+    /// See [`Subscribe::add_scheduled`].
+    scheduled: Vec<u8>,
 }
 
 /// A request for a stream that is valid and permitted.
@@ -183,6 +185,8 @@ pub struct Subscribe {
     filter: Filtered,
     is_poll: bool,
     since: Since,
+    /// The encoded scheduled messages, which follow the history.
+    scheduled: Vec<u8>,
 }
 
 impl Subscribe {
@@ -204,12 +208,54 @@ impl Subscribe {
         server.may_subscribe(client, &subscriptions)?;
         let is_poll = request.is_on(&["x-poll", "poll", "po"]);
         let since = since(request, is_poll, Now::read().unix_ms, &server.hub)?;
-        Ok(Subscribe { kind, topics: topics.to_owned(), subscriptions, filter, is_poll, since })
+        Ok(Subscribe {
+            kind,
+            topics: topics.to_owned(),
+            subscriptions,
+            filter,
+            is_poll,
+            since,
+            scheduled: Vec::new(),
+        })
     }
 
     /// Returns whether the response consists of history alone.
     pub fn reads_history_only(&self) -> bool {
         self.is_poll && !matches!(self.since, Since::Now)
+    }
+
+    /// Returns the channels whose scheduled messages `request` asks for. As in ntfy, only a replay includes them.
+    pub fn wants_scheduled(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
+        let is_wanted =
+            !matches!(self.since, Since::Now) && request.is_on(&["x-scheduled", "scheduled", "sched"]);
+        is_wanted
+            .then(|| self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect())
+    }
+
+    /// Adds scheduled messages to the end of the replay, each with its due time.
+    pub fn add_scheduled(&mut self, list: &SchedulesReply) {
+        let format = &self.kind.format;
+        for schedule in &list.schedules {
+            let message = MessageRef {
+                channel: &schedule.channel,
+                from: &schedule.from,
+                seq: 0,
+                id: Some(schedule.id),
+                origin: "",
+                at: &schedule.at,
+                payload: Payload::Json(schedule.data.get()),
+                via: None,
+                headers: schedule.headers.as_json(),
+                reply: None,
+            };
+            (format.message)(&message, self.filter.number, &mut self.scheduled);
+        }
+        if list.truncated {
+            (format.push)(
+                &Out::Notice("gap", "more messages are scheduled than fit into one response"),
+                &mut self.scheduled,
+            );
+        }
     }
 
     /// Subscribes. From now on the client's output is the stream, even if this fails.
@@ -219,7 +265,7 @@ impl Subscribe {
         client: &Arc<Client>,
         batch: &mut Batch,
     ) -> Result<Stream, Problem> {
-        let Subscribe { kind, topics, subscriptions, filter, is_poll, since } = self;
+        let Subscribe { kind, topics, subscriptions, filter, is_poll, since, scheduled } = self;
         let start = match since {
             Since::Replay(start) => Some(start),
             Since::Now => None,
@@ -240,7 +286,7 @@ impl Subscribe {
             _ => server.follow(&caller, id, subscriptions, start, batch)?,
         };
         ongoing.settle(client, id, outcome, server, batch);
-        Ok(Stream {
+        let mut stream = Stream {
             server: server.clone(),
             client: client.clone(),
             caller,
@@ -253,7 +299,20 @@ impl Subscribe {
             decoder: websocket::Decoder::default(),
             last_sign: batch.now.instant,
             awaits_pong: false,
-        })
+            scheduled,
+        };
+        stream.send_scheduled(batch);
+        Ok(stream)
+    }
+}
+
+impl Stream {
+    /// Sends the scheduled messages once the replay has ended.
+    fn send_scheduled(&mut self, batch: &mut Batch) {
+        if self.ongoing.is_none() && !self.scheduled.is_empty() {
+            let scheduled = std::mem::take(&mut self.scheduled);
+            batch.write(&self.client, 0, |out| out.extend(scheduled));
+        }
     }
 }
 
@@ -302,6 +361,7 @@ impl Protocol for Stream {
         let server = self.server.clone();
         if !self.ongoing.is_none() {
             self.ongoing.go_on(&mut self.caller, &server, batch);
+            self.send_scheduled(batch);
             // A replay that has failed leaves no subscription.
             self.is_over |= self.ongoing.is_none() && (self.is_poll || self.client.subscription_count() == 0);
         }
