@@ -6,6 +6,7 @@
 mod browsers;
 mod curl;
 mod node;
+mod ntfy;
 mod phones;
 mod prometheus;
 mod python;
