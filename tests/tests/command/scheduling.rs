@@ -39,7 +39,7 @@ fn schedules_are_a_table_and_can_be_cancelled() {
 fn wrong_times_are_explained() {
     let hub = Hub::start();
     for (args, part) in [
-        (["pub", "ops", "x", "--at", "noon"], "try 9:30"),
+        (["pub", "ops", "x", "--at", "whenever"], "try 9:30"),
         (["pub", "ops", "x", "--at", "2020-01-01 9:30"], "that was on 1 Jan 2020 at 9:30"),
         (["pub", "ops", "x", "--in", "soon"], "try 500ms"),
         (["pub", "ops", "-", "--in", "1h"], "one message"),

@@ -59,7 +59,7 @@ fn wrong_schedules_are_refused_with_what_would_be_right() {
     for (line, code, part) in [
         ("schedule ops", "bad-argument", "needs at"),
         ("schedule ops 20m", "bad-argument", "needs data"),
-        ("schedule ops noon standup", "bad-argument", "such as 9:30 or 2026-05-01T09:30:00Z"),
+        ("schedule ops whenever standup", "bad-argument", "such as 9:30 or 2026-05-01T09:30:00Z"),
         ("schedule ops 2020-01-01T00:00:00Z standup", "bad-argument", "is over"),
         ("schedule ops 2years standup", "bad-argument", "up to a year"),
         ("schedule a..b 1h x", "bad-channel", ""),
