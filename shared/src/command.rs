@@ -387,7 +387,9 @@ impl<'a> Command<'a> {
     pub fn words(&self, name: &str) -> Result<Vec<Cow<'a, str>>, Refusal> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(Vec::new()),
-            Some(Value::Text(text)) => Ok(text.split_ascii_whitespace().map(Cow::Borrowed).collect()),
+            Some(Value::Text(text)) => {
+                Ok(crate::encoding::text::split_arguments(text).map(Cow::Borrowed).collect())
+            }
             Some(Value::Json(raw)) => {
                 json::strings(raw).ok_or_else(|| self.wrong(name, "a string or an array of strings", raw))
             }

@@ -169,7 +169,9 @@ pub fn to_object(line: &str) -> Value {
         for (arg, value) in command.verb.args.iter().zip(command.values) {
             let Some(Arg::Text(value)) = value else { continue };
             let value = match (arg.kind, arg.name) {
-                (Kind::Words, _) => json!(value.split_ascii_whitespace().collect::<Vec<_>>()),
+                (Kind::Words, _) => {
+                    json!(hubbub_shared::encoding::text::split_arguments(value).collect::<Vec<_>>())
+                }
                 (_, "limit" | "since" | "after" | "deadline_ms" | "in_flight" | "attempts") => {
                     value.parse::<u64>().map_or(json!(value), |n| json!(n))
                 }

@@ -53,7 +53,13 @@ impl Head {
 
     fn remember(&mut self, unit: &[u8], quotes: usize, name: &str, payload: &str) {
         let (name, payload) = (part(unit, name), part(unit, payload));
-        if payload.start <= MAX_HEAD && name.end <= payload.start && payload.end + quotes == unit.len() {
+        // The next name is read up to the same delimiter, and a tab would not end it at a space.
+        let is_delimited = unit.get(name.end) != Some(&b'\t');
+        if is_delimited
+            && payload.start <= MAX_HEAD
+            && name.end <= payload.start
+            && payload.end + quotes == unit.len()
+        {
             self.bytes.extend_from_slice(&unit[..payload.start]);
             // Both are at most MAX_HEAD.
             self.name = ((name.start + quotes) as u16, (name.end - quotes) as u16);

@@ -33,7 +33,7 @@ pub fn parse(line: &str) -> Result<Command<'_>, Refusal> {
                 continue;
             }
             Kind::Word => {
-                let (word, after) = split_word(rest);
+                let (word, after) = split_argument(rest);
                 rest = after;
                 word
             }
@@ -94,6 +94,43 @@ fn split_word(text: &str) -> (&str, &str) {
     }
 }
 
+/// Like [`split_word`], but a word in double quotes may contain spaces, and is returned without the quotes.
+#[inline]
+fn split_argument(text: &str) -> (&str, &str) {
+    let (word, rest) = split_word(text);
+    if !word.starts_with('"') {
+        return (word, rest);
+    }
+    let unquoted = text.trim_start_matches([' ', '\t'])[1..].split_once('"').and_then(|(inner, after)| {
+        let after = if after.is_empty() { after } else { after.strip_prefix([' ', '\t'])? };
+        (!inner.is_empty()).then_some((inner, after))
+    });
+    unquoted.unwrap_or((word, rest))
+}
+
+/// Splits a text into words, of which those in double quotes may contain spaces.
+pub fn split_arguments(mut text: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let word;
+        (word, text) = split_argument(text);
+        Some(word).filter(|word| !word.is_empty())
+    })
+}
+
+/// Returns a name as an argument of a text command: in double quotes if it contains a space.
+pub fn quoted(name: &str) -> Cow<'_, str> {
+    if name.contains(' ') {
+        format!("\"{name}\"").into()
+    } else {
+        name.into()
+    }
+}
+
+/// Joins names with spaces, each as by [`quoted`].
+pub fn quoted_list(names: &[impl AsRef<str>]) -> String {
+    names.iter().map(|name| quoted(name.as_ref())).collect::<Vec<_>>().join(" ")
+}
+
 /// Takes the `name=VALUE` words off a line. If the last argument is the rest of the line, flags count only at the
 /// start; otherwise also at the end.
 fn take_flags<'a>(
@@ -110,8 +147,10 @@ fn take_flags<'a>(
     }
     loop {
         let trimmed = rest.trim_end();
-        let start = trimmed.rfind([' ', '\t']).map_or(0, |at| at + 1);
-        let Some((index, value)) = flag(verb, &trimmed[start..]) else { return rest };
+        let opening_quote = trimmed.strip_suffix('"').and_then(|inner| inner.rfind('"'));
+        let start =
+            trimmed[..opening_quote.unwrap_or(trimmed.len())].rfind([' ', '\t']).map_or(0, |at| at + 1);
+        let Some((index, value, "")) = split_flag(verb, &trimmed[start..]) else { return rest };
         values[index] = Some(Value::Text(value));
         rest = &trimmed[..start];
     }
@@ -123,19 +162,21 @@ fn leading_flags<'a>(
     mut rest: &'a str,
     values: &mut [Option<Value<'a>>; MAX_ARGS],
 ) -> &'a str {
-    loop {
-        let (word, after) = split_word(rest);
-        let Some((index, value)) = flag(verb, word) else { return rest };
+    while let Some((index, value, after)) = split_flag(verb, rest) {
         values[index] = Some(Value::Text(value));
         rest = after;
     }
+    rest
 }
 
-/// Which argument a `name=VALUE` word is, and its value.
-fn flag<'a>(verb: &'static Verb, word: &'a str) -> Option<(usize, &'a str)> {
+/// If `text` starts with `name=VALUE` or `name="VALUE"`, returns the index of that argument, its value, and the rest.
+fn split_flag<'a>(verb: &'static Verb, text: &'a str) -> Option<(usize, &'a str, &'a str)> {
+    let (word, rest) = split_word(text);
     let (name, value) = word.split_once('=')?;
     let index = verb.args.iter().position(|a| a.kind == Kind::Flag && a.name == name)?;
-    Some((index, value))
+    let (value, rest) =
+        if value.starts_with('"') { split_argument(text.split_once('=')?.1) } else { (value, rest) };
+    Some((index, value, rest))
 }
 
 /// Appends a payload on one line: text as it is, JSON compact.
@@ -334,7 +375,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             let by = t.set_by.as_deref().map(|by| format!(" (set by {by})")).unwrap_or_default();
             format!("topic of {}: {}{by}", t.channel, t.topic)
         }
-        Reply::Subscribed(s) => format!("{} {}", s.said, s.channels.join(" ")),
+        Reply::Subscribed(s) => format!("{} {}", s.said, quoted_list(&s.channels)),
         Reply::Published(p) => format!("published to {}", p.subscribers),
         Reply::Msg(m) if m.delivered_to.is_empty() => format!("{} is away and will get it later", m.to),
         Reply::Msg(m) => format!("sent to {}", m.to),
@@ -538,7 +579,7 @@ impl Rows<'_> {
         }
         self.row(&format!("server: {}", info.server));
         self.row(&format!("encoding: {}", info.encoding));
-        self.row(&format!("channels: {}", info.channels.join(" ")));
+        self.row(&format!("channels: {}", quoted_list(&info.channels)));
         self.row(&format!("welcome: {}", info.welcome.as_deref().unwrap_or_default()));
     }
 

@@ -187,3 +187,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn arguments_with_spaces_are_quoted() {
+    let publish = parse(r#"publish "living room" "on""#).expect("a command");
+    assert_eq!(
+        [publish.required("channel"), publish.required("data")],
+        [Ok("living room".into()), Ok("\"on\"".into())]
+    );
+
+    let subscribe = parse(r#"subscribe a "b since=1" "c d" group="e f""#).expect("a command");
+    assert_eq!(subscribe.words("channels").expect("words"), ["a", "b since=1", "c d"]);
+    assert_eq!([subscribe.text("group"), subscribe.text("since")], [Ok(Some("e f".into())), Ok(None)]);
+}
