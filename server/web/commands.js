@@ -7,6 +7,16 @@ const NUMBERS = ["limit", "in_flight", "attempts", "deadline_ms"];
 /** Commands that mean the conversation in which they are typed, unless they name another one with #. */
 const HERE = ["who", "topic", "history"];
 
+/** A word, of which a part in double quotes may contain spaces: `"living room"` or `can="read=living room"`. */
+const WORD = /(?:[a-z_]+=)?"[^"]+"(?!\S)|\S+/g;
+
+export const words = (text) => text.match(WORD) ?? [];
+const firstWord = (text) => (/^\S/.test(text) ? words(text)[0] : "");
+const unquote = (word) => word.replace(/^"([^"]+)"$/, "$1");
+
+/** Returns a name as an argument of a command: in double quotes if it contains a space. */
+export const quoted = (name) => (name.includes(" ") ? `"${name}"` : name);
+
 /** What stands for one word or text each: `open|closed|all`, `CHANNEL`, `TEXT…`. */
 export const places = (row) => row.usage.replace(/[[\]]/g, "").split(" ").filter((word) => word && !word.includes("="));
 
@@ -30,32 +40,32 @@ export function parse(line, table, here) {
   const command = { op: row.name };
   const wanted = places(row);
   const names = row.arguments.filter((name) => name === "limit" || !FLAGS.includes(name)).slice(0, wanted.length);
-  if (here && HERE.includes(row.name) && !rest.startsWith("#") && !(row.name === "who" && rest)) rest = `${here} ${rest}`;
+  if (here && HERE.includes(row.name) && !/^"?#/.test(rest) && !(row.name === "who" && rest)) rest = `${quoted(here)} ${rest}`;
   const flag = (text) => {
-    const [, name, given] = /^([a-z_]+)=(\S*)$/.exec(text) ?? [];
+    const [, name, given] = /^([a-z_]+)=(.*)$/.exec(text) ?? [];
     const isFlag = FLAGS.includes(name) && row.arguments.includes(name);
-    if (isFlag) command[name] = value(name, given);
+    if (isFlag) command[name] = value(name, unquote(given));
     return isFlag;
   };
   const flags = () => {
-    for (let word; (word = /^\S+/.exec(rest)?.[0]) && flag(word); ) rest = rest.slice(word.length + 1);
+    for (let word; (word = firstWord(rest)) && flag(word); ) rest = rest.slice(word.length + 1);
   };
   names.forEach((name, n) => {
     flags();
     if (!rest) return;
-    const word = /^\S*/.exec(rest)[0];
+    const word = firstWord(rest);
     const choices = wanted[n].split("|");
     const isChoice = /^[a-z|]+\|[a-z|]+$/.test(wanted[n]);
     if (isChoice && wanted.length > n + 1 && !choices.includes(word.toLowerCase())) return; // `clients bob`
     const isText = /…$|^PASSWORD$/.test(wanted[n]);
-    command[name] = value(name, isText ? rest.trimEnd() : word);
+    command[name] = value(name, isText ? rest.trimEnd() : unquote(word));
     rest = isText ? "" : rest.slice(word.length + 1);
   });
   flags();
   if (rest.trim()) throw new Error(`Not understood: "${rest}". The command is /${row.name} ${row.usage}`);
   const hasValue = row.arguments.at(-1) in command;
   if ((hasValue ? /^get /i : /^set /i).test(verb)) throw new Error(`/${verb} ${hasValue ? "takes no" : "needs a"} value`);
-  if (command.channels) command.channels = command.channels.split(/\s+/).filter((word) => !flag(word));
+  if (command.channels) command.channels = words(command.channels).filter((word) => !flag(word)).map(unquote);
   if (row.name === "login" && command.password) [command.name, command.token] = [command.token, undefined];
   return command;
 }

@@ -2,7 +2,7 @@
 // channels and people, keeps a draft for each conversation, and takes files.
 
 import { Choices } from "./choices.js";
-import { find, places } from "./commands.js";
+import { find, places, quoted } from "./commands.js";
 import { $ } from "./dom.js";
 import { isMarkdown } from "./markdown.js";
 import { kind, title } from "./state.js";
@@ -117,7 +117,7 @@ export class Composer {
       const names = wanted ? app.known[wanted] : isAsked ? [...app.known.people, ...app.known.channels] : [];
       const ending = text.includes(" ") ? " " : ": ";
       options = names.filter((name) => name !== word && fit(name, word) === 0 && name.toLowerCase().startsWith(word.toLowerCase()))
-        .map((name) => ({ value: name + (app.known.people.includes(name) && !row ? ending : " "), label: name }));
+        .map((name) => ({ value: quoted(name) + (app.known.people.includes(name) && !row ? ending : " "), label: name }));
     }
     this.word = word;
     this.choices.show(options.slice(0, text === "/" ? undefined : MOST));

@@ -21,14 +21,14 @@ import { welcome } from "./welcome.js";
 const FIRST = 60; // messages that are fetched when a channel is opened
 const MOST = 10_000; // that the hub gives at once
 const LOOK = 10_000; // milliseconds between looks at who is there
-const MAX_KEY = 256; // characters of a conversation in a URL: more than any valid name has
+const MAX_KEY = 2100; // characters of a conversation in a URL: more than any valid name has
 const RESERVED = ["v1", "static", "file", "metrics", "openapi.json"]; // paths that are no channels
 
 /** A part of an address as text; nothing if somebody has mangled it. */
 function decode(part) {
   try {
-    // Channels have dots of MQTT, spaces and letters beyond ASCII in percent-encoding too.
-    return decodeURIComponent(part.replace(/%(?=2E|20|[89A-F])/g, "%25"));
+    // A dot within a token is %2E in the channel name, too.
+    return decodeURIComponent(part.replace(/%(?=2E)/g, "%25"));
   } catch {
     return "";
   }
@@ -278,7 +278,7 @@ class App {
   /** Goes where the address says: /ops, /#@bob, /?hub or, on a phone, /?list. */
   route() {
     const { hash, pathname, search } = location;
-    const key = line(decode(hash.slice(1) || pathname.slice(1)), MAX_KEY).toWellFormed();
+    const key = line(decode(hash.slice(1) || pathname.slice(1)), MAX_KEY).toWellFormed().normalize();
     const isNew = key && !this.state.talks.has(key);
     const last = this.state.talks.has(this.saved.current) ? this.saved.current : this.state.list()[0]?.key;
     this.page = search === "?hub" ? "hub" : null;
@@ -334,7 +334,7 @@ class App {
   }
 
   href(key) {
-    const isPath = /^[\w~.:=+-]*$/.test(key) && !RESERVED.includes(key);
+    const isPath = /^[\p{L}\p{N}_~.:=+-]*$/u.test(key) && !RESERVED.includes(key);
     return isPath ? `/${key}` : `/#${encodeURIComponent(key)}`;
   }
 

@@ -44,7 +44,7 @@ export class Switcher {
     const fits = options.map((one) => [fit(one.label, wanted), one])
       .filter(([how, one]) => how >= 0 && (typed[0] !== "@" || one.key?.[0] === "@"))
       .sort(([a], [b]) => a - b).map(([, one]) => one).slice(0, MOST);
-    const isNew = /^[^\s]+$/.test(wanted) && !options.some(({ key, label }) => key && label === wanted);
+    const isNew = (typed[0] === "@" ? /^\S+$/ : /^\S(.*\S)?$/).test(wanted) && !options.some(({ key, label }) => key && label === wanted);
     if (isNew) fits.push(option(typed, typed[0] === "@" ? "write to" : "join or create"));
     this.choices.show(fits);
   }

@@ -1,6 +1,7 @@
 // What an empty conversation shows: how to send something to this channel from a terminal, ready to be copied. Who is in no
 // conversation yet sees the channels.
 
+import { quoted } from "./commands.js";
 import { el } from "./dom.js";
 import { keyOf, kind, title } from "./state.js";
 import { count } from "./text.js";
@@ -40,15 +41,17 @@ export function welcome(app) {
         ["div", { class: "cmd" }, ["code", {}, text], ["button", { class: "quiet", onclick: copy }, "Copy"]], ["p", {}, ...about]]);
   };
   const code = (text) => ["code", {}, text];
+  const forShell = (word) => (/^[\p{L}\p{N}_~.:=+@%/-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+  const path = name.replace(/[ %/]/g, encodeURIComponent);
   return [
     el("li", { class: "msg" }, ["div", { class: "what" }, ["h2", {}, "Say the first word"],
       ["p", {}, `This page listens to the channel ${name}. Send something to it from a terminal, and it appears below at once.`]]),
-    command("curl", `curl -d "Hello from curl" ${address}/${name}`,
+    command("curl", `curl -d "Hello from curl" ${forShell(`${address}/${path}`)}`,
       "With ", code('-H "Priority: high"'), " it stands out, with ", code('-H "Title: db1"'), " it has a title."),
-    protocol === "http:" && command("nc", `echo publish ${name} Hello from nc | nc -q1 ${hostname} ${port}`,
-      "Or stay: ", code(`nc ${hostname} ${port}`), ", then ", code(`subscribe ${name}`), ", and answer from there."),
-    command("hubbub", `hubbub ${server}pub ${name} "Hello from a script"`,
-      "It also takes what another program prints: ", code(`make | hubbub ${server}pub ${name}`)),
+    protocol === "http:" && command("nc", `echo publish ${forShell(quoted(name))} Hello from nc | nc -q1 ${hostname} ${port}`,
+      "Or stay: ", code(`nc ${hostname} ${port}`), ", then ", code(`subscribe ${quoted(name)}`), ", and answer from there."),
+    command("hubbub", `hubbub ${server}pub ${forShell(name)} "Hello from a script"`,
+      "It also takes what another program prints: ", code(`make | hubbub ${server}pub ${forShell(name)}`)),
     el("li", { class: "rule new" }, ["span", {}, "Listening"]),
   ].filter(Boolean);
 }

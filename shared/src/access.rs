@@ -89,7 +89,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn prefix(self) -> &'static str {
+    /// Returns the prefix that marks a subject of this kind, such as `service:`.
+    pub fn prefix(self) -> &'static str {
         match self {
             Kind::Channel => "",
             Kind::Service => "service:",
@@ -219,7 +220,7 @@ mod tests {
             assert_eq!(text.parse::<Rule>().expect(text).to_string(), text);
         }
         assert_eq!("publish=builds.>".parse::<Rule>().expect("a rule").to_string(), "write=builds.>");
-        for text in ["team.>", "all=team.>", "read=team..x", "read=person:a b", ""] {
+        for text in ["team.>", "all=team.>", "read=team..x", "read=person:a,b", ""] {
             assert!(text.parse::<Rule>().is_err(), "{text}");
         }
     }

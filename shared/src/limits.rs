@@ -14,10 +14,13 @@ pub const MAX_ID_BYTES: usize = 256;
 pub const MAX_NAME_BYTES: usize = 32;
 /// Bytes of a pattern for client names. A guess: twice the longest name; over it: `too-large`.
 pub const MAX_NAME_PATTERN: usize = 64;
-/// Bytes of a channel name, pattern or service name. Protocol; over it: `bad-channel`.
-pub const MAX_CHANNEL_BYTES: usize = 200;
+/// Bytes of a channel name, pattern or service name in UTF-8, with an escape such as `%2E` as one byte. Protocol; over it:
+/// `bad-channel`.
+pub const MAX_CHANNEL_BYTES: usize = 1024;
+/// Bytes of such a name with its escapes. It must fit into a PostgreSQL index entry of 2,704 bytes. Over it: `bad-channel`.
+pub const MAX_ENCODED_CHANNEL_BYTES: usize = 2 * MAX_CHANNEL_BYTES;
 /// Tokens of a channel name or pattern. Protocol; over it: `bad-channel`.
-pub const MAX_CHANNEL_TOKENS: usize = 16;
+pub const MAX_CHANNEL_TOKENS: usize = 32;
 /// Bytes of a topic, a welcome text or the description of a service. A guess: a long paragraph;
 /// over it: `too-large`.
 pub const MAX_SHORT_TEXT: usize = 1024;

@@ -1,12 +1,19 @@
 //! Names of clients, channels, patterns and services. They are parsed once and valid from then on.
 //!
-//! `docs/protocol.md` defines the grammars. All allowed characters are printable ASCII that neither JSON nor the
-//! text encoding escapes, so a valid name is copied to the wire unchanged.
+//! `docs/protocol.md` defines the grammars. Neither JSON nor the text encoding escapes any allowed character, so a valid
+//! name is copied to the wire unchanged.
 
-use crate::limits::{MAX_CHANNEL_BYTES, MAX_CHANNEL_TOKENS, MAX_NAME_BYTES};
+pub mod token;
+
+use crate::limits::{MAX_CHANNEL_BYTES, MAX_CHANNEL_TOKENS, MAX_ENCODED_CHANNEL_BYTES, MAX_NAME_BYTES};
 use crate::refusal::{Code, Refusal};
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
+use unicode_normalization::UnicodeNormalization;
+
+/// The first tokens of the hub's own channels.
+pub const OWN_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 
 macro_rules! name_type {
     ($(#[$meta:meta])* $name:ident) => {
@@ -45,8 +52,7 @@ name_type! {
     ClientName
 }
 name_type! {
-    /// A literal channel: tokens of `A-Z a-z 0-9 _ - + = @ : / ~ %` separated by `.`; the first token
-    /// may start with `$`, which marks the hub's own channels.
+    /// A literal channel: [tokens](token) separated by `.`. A leading `$` marks the hub's own channels.
     ChannelName
 }
 name_type! {
@@ -177,7 +183,7 @@ impl Pattern {
 
     /// Whether any token is a wildcard.
     pub fn is_wild(&self) -> bool {
-        self.0.split('.').any(|t| t == "*" || t == ">")
+        self.0.split('.').any(is_wildcard)
     }
 
     /// The pattern as a channel name; `None` if it has wildcards.
@@ -208,7 +214,6 @@ impl Pattern {
 /// How much two patterns have in common: `Some(true)` if the first covers everything that the second does,
 /// `Some(false)` if some channel is covered by both, and `None` if there is none.
 pub fn overlap(first: &str, second: &str) -> Option<bool> {
-    let is_wild = |token: &str| token == "*" || token == ">";
     // A leading wildcard does not cover the hub's own channels.
     if is_hubs_own(first) != is_hubs_own(second) {
         return None;
@@ -222,84 +227,150 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
             (Some(_), Some(">")) => return Some(false),
             (Some("*"), Some(_)) => {}
             (Some(_), Some("*")) => covers = false,
-            (Some(x), Some(y)) if x == y && !is_wild(x) => {}
+            (Some(x), Some(y)) if x == y && !is_wildcard(x) => {}
             _ => return None,
         }
     }
 }
 
-fn bad_channel(text: &str, why: &str) -> Refusal {
+fn bad_channel(text: &str, why: Cow<'static, str>) -> Refusal {
     Refusal::new(Code::BadChannel, format!("{}: {why}", quote(text)))
 }
 
-/// Classes of bytes in a channel name, so that checking costs one table look-up per byte.
-const BODY: u8 = 1;
+/// Classes of bytes in a channel name, so that checking an ASCII name costs one table look-up per byte.
+const PLAIN: u8 = 1;
 const DOT: u8 = 2;
 const WILD: u8 = 3;
-const DOLLAR: u8 = 4;
+/// Valid only in some contexts, which [`check_spelling`] examines.
+const CONTEXTUAL: u8 = 4;
 const CLASS: [u8; 256] = {
     let mut table = [0u8; 256];
-    let mut b = 0;
-    while b < 128 {
-        let c = b as u8;
-        if c.is_ascii_alphanumeric()
-            || matches!(c, b'_' | b'-' | b'+' | b'=' | b'@' | b':' | b'/' | b'~' | b'%')
-        {
-            table[b] = BODY;
-        }
-        b += 1;
+    let mut byte = 0;
+    while byte < 256 {
+        table[byte] = match byte as u8 {
+            b'.' => DOT,
+            b'*' | b'>' => WILD,
+            b' ' | b'%' | 0x80.. => CONTEXTUAL,
+            b'$' => PLAIN,
+            other if token::is_plain(other) => PLAIN,
+            _ => 0,
+        };
+        byte += 1;
     }
-    table[b'.' as usize] = DOT;
-    table[b'*' as usize] = WILD;
-    table[b'>' as usize] = WILD;
-    table[b'$' as usize] = DOLLAR;
     table
 };
 
-/// Whether a token of a channel name may have this byte.
-#[inline]
-pub fn is_in_token(byte: u8) -> bool {
-    CLASS[byte as usize] == BODY
-}
+const BAD_LENGTH: &str = "a channel name has 1 to 1024 bytes";
 
-fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), &'static str> {
+fn check_tokens(name: &str, wild_allowed: bool) -> Result<(), Cow<'static, str>> {
     let bytes = name.as_bytes();
-    if bytes.is_empty() || bytes.len() > MAX_CHANNEL_BYTES {
-        return Err("a channel name has 1 to 200 bytes");
+    if bytes.is_empty() || bytes.len() > MAX_ENCODED_CHANNEL_BYTES {
+        return Err(BAD_LENGTH.into());
     }
-    let (mut tokens, mut length, mut wild_token) = (1, 0, false);
+    let (mut tokens, mut length, mut wild_token, mut is_plain) = (1, 0, false, true);
     for (at, &byte) in bytes.iter().enumerate() {
         match CLASS[byte as usize] {
-            BODY if !wild_token => length += 1,
-            DOLLAR if at == 0 && bytes.len() > 1 => length += 1,
+            PLAIN if !wild_token => length += 1,
+            CONTEXTUAL if !wild_token => (length, is_plain) = (length + 1, false),
             DOT => {
                 if length == 0 {
-                    return Err("a token between dots must not be empty");
+                    return Err("a token between dots must not be empty".into());
                 }
                 (tokens, length, wild_token) = (tokens + 1, 0, false);
             }
             WILD if !wild_allowed => {
-                return Err("only a subscription may have wildcards; name one channel here");
+                return Err("only a subscription may have wildcards; name one channel here".into());
             }
             WILD if length == 0 => {
                 if byte == b'>' && at + 1 != bytes.len() {
-                    return Err("> is allowed only at the end");
+                    return Err("> is allowed only at the end".into());
                 }
                 (length, wild_token) = (1, true);
             }
-            BODY | WILD => return Err("* and > are wildcards only as whole tokens"),
-            DOLLAR => return Err("$ is allowed only at the start of the hub's own channels"),
-            _ if name.ends_with("/#") => return Err("that is how MQTT writes it; a/+/# is a.*.> here"),
-            _ => return Err("a channel name is tokens of A-Z a-z 0-9 _ - + = @ : / ~ % separated by dots"),
+            PLAIN | CONTEXTUAL | WILD => return Err("* and > are wildcards only as whole tokens".into()),
+            _ if name.ends_with("/#") => return Err("that is how MQTT writes it; a/+/# is a.*.> here".into()),
+            _ => return Err(format!("write {:?} as %{byte:02X} in a channel name", char::from(byte)).into()),
         }
     }
     if length == 0 {
-        return Err("a token between dots must not be empty");
+        return Err("a token between dots must not be empty".into());
     }
     if tokens > MAX_CHANNEL_TOKENS {
-        return Err("a channel name has at most 16 tokens");
+        return Err("a channel name has at most 32 tokens".into());
+    }
+    if name == "$" {
+        return Err("a leading $ marks the hub's own channels, such as $sys".into());
+    }
+    let decoded_bytes = if is_plain { bytes.len() } else { check_spelling(name)? };
+    if decoded_bytes > MAX_CHANNEL_BYTES {
+        return Err(BAD_LENGTH.into());
     }
     Ok(())
+}
+
+/// Checks that every token has its canonical spelling. Returns the length of the name, with an escape as one byte.
+fn check_spelling(name: &str) -> Result<usize, Cow<'static, str>> {
+    let (mut bytes, mut canonical) = (0, String::new());
+    for (index, written) in name.split('.').enumerate() {
+        let text =
+            token::decode(written).ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
+        bytes += text.len() + usize::from(index > 0);
+        if is_wildcard(written) {
+            continue;
+        }
+
+        let escapes_dollar = index == 0 && !is_hubs_own(name);
+        if escapes_dollar && OWN_PREFIXES.contains(&&*text) {
+            return Err(format!("write {text} without an escape").into());
+        }
+        canonical.clear();
+        token::encode(&text, escapes_dollar, &mut canonical);
+        if canonical != written {
+            let composed: String = written.nfc().collect();
+            if composed != written {
+                return Err("a channel name must be in Unicode Normalization Form C (NFC)".into());
+            }
+            return Err(
+                format!("a channel has only one spelling; write this token as \"{canonical}\"").into()
+            );
+        }
+    }
+    Ok(bytes)
+}
+
+fn is_wildcard(token: &str) -> bool {
+    token == "*" || token == ">"
+}
+
+/// Returns the current spelling of a channel name or pattern that an earlier version has stored. Valid names do not change.
+///
+/// Earlier versions percent-encoded spaces and all characters beyond ASCII in the names of MQTT and NATS, as in `b%C3%BCro`.
+/// In other names `%` had no meaning, so `%41` does not become `A`.
+pub fn respell(old: &str) -> Cow<'_, str> {
+    let name = old.strip_prefix('#').unwrap_or(old);
+    if !name.contains('%') || check_tokens(name, true).is_ok() {
+        return Cow::Borrowed(old);
+    }
+
+    let was_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
+    let old_spelling = |text: &str| -> String {
+        text.bytes()
+            .map(|byte| if was_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
+            .collect()
+    };
+    let mut new = old[..old.len() - name.len()].to_owned();
+    for (index, written) in name.split('.').enumerate() {
+        if written == token::EMPTY || !written.contains('%') {
+            new.push_str(written);
+        } else {
+            let is_own = |text: &str| index == 0 && OWN_PREFIXES.contains(&text);
+            let text = token::decode(written).filter(|text| old_spelling(text) == written && !is_own(text));
+            token::encode(text.as_deref().unwrap_or(written), index == 0 && !is_hubs_own(name), &mut new);
+        }
+        new.push('.');
+    }
+    new.pop();
+    Cow::Owned(new)
 }
 
 #[cfg(test)]
@@ -330,15 +401,62 @@ mod tests {
 
     #[test]
     fn channels_follow_the_grammar() {
-        for good in ["ops", "#ops", "a.b.c", "A_-+=@:/~.9", "$sys.client.opened", &"c".repeat(200)] {
+        let (long, deep) = ("ü".repeat(512), vec!["t"; 32].join("."));
+        let dotted = "a%2E".repeat(512);
+        for good in [
+            "ops",
+            "#ops",
+            "A_-+=@:/~.9",
+            "$sys.client.opened",
+            "运维.告警",
+            "a b.$state",
+            "%.a",
+            &long,
+            &deep,
+            &dotted,
+        ] {
             assert!(channel_str(good).is_ok(), "{good}");
         }
         assert_eq!(channel_str("#ops"), Ok("ops"));
-        let deep = vec!["t"; 17].join(".");
+        let (long, deep) = (long + "a", deep + ".t");
         for bad in
-            ["", "#", ".", "a.", ".a", "a..b", "a b", "a*", "*", ">", "a.>", "a$b", "$", "ø", "##a", &deep]
+            ["", "#", ".", "a.", ".a", "a..b", "a,b", "a\"b", "a*", "*", ">", "a.>", "$", "##a", &long, &deep]
         {
             assert_eq!(channel_str(bad).expect_err(bad).code, Code::BadChannel);
+        }
+    }
+
+    #[test]
+    fn a_second_spelling_is_refused_with_the_right_one() {
+        for (name, hint) in [
+            ("b%C3%BCro", "\"büro\""),
+            ("%6Fps", "\"ops\""),
+            ("a%20b", "\"a b\""),
+            ("v1%2e2", "\"v1%2E2\""),
+            ("50%25", "\"50%\""),
+            ("ops ", "\"ops%20\""),
+            ("o\u{200b}ps", "\"o%E2%80%8Bps\""),
+            ("a\u{202e}", "\"a%E2%80%AE\""),
+            ("%24sys.x", "$sys"),
+            ("bu\u{308}ro", "NFC"),
+            ("%FF", "UTF-8"),
+        ] {
+            let refusal = channel_str(name).expect_err(name);
+            assert!(refusal.message.contains(hint), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn stored_names_are_respelled() {
+        for (old, new) in [
+            ("b%C3%BCro.>", "büro.>"),
+            ("%24SYS.living%20room.%.v1%2E2", "%24SYS.living room.%.v1%2E2"),
+            ("#homie.%24state", "#homie.$state"),
+            ("50%25", "50%"),
+            ("%41.%c3%bc.%FF", "%2541.%25c3%25bc.%25FF"),
+            ("%24sys.x", "%2524sys.x"),
+        ] {
+            assert_eq!(respell(old), new);
         }
     }
 
@@ -382,12 +500,19 @@ mod tests {
         }
 
         #[test]
+        fn every_stored_name_becomes_valid(old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}") {
+            let new = respell(&old);
+            prop_assert!(channel_str(&new).is_ok() && !is_hubs_own(&new), "{new}");
+        }
+
+        #[test]
         fn no_text_panics_and_what_is_accepted_is_plain(text in "\\PC{0,40}|[a-c$.*>#]{0,12}") {
             if let Ok(name) = ClientName::parse(&text) {
                 prop_assert!(name.as_str().bytes().all(|b| b.is_ascii_graphic() && b != b'"' && b != b'\\'));
             }
             if let Ok(name) = ChannelName::parse(&text) {
-                prop_assert!(name.as_str().bytes().all(|b| b.is_ascii_graphic() && b != b'"' && b != b'\\'));
+                prop_assert!(!name.as_str().contains(['"', '\\']));
+                prop_assert_eq!(crate::encoding::escape::shown(name.as_str()), name.as_str());
                 // A literal name is a pattern that matches only itself.
                 let pattern = Pattern::parse(&text).expect("a channel is a pattern");
                 prop_assert!(!pattern.is_wild() && pattern.matches(name.as_str()));

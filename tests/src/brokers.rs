@@ -135,7 +135,7 @@ impl Mqtt {
     pub fn message(&mut self) -> Message {
         let (kind, body) = self.packet();
         assert_eq!(kind & 0xf0, 0x30, "{}", body.escape_ascii());
-        let (topic, rest) = body[2..].split_at(body[1].into());
+        let (topic, rest) = body[2..].split_at(u16::from_be_bytes([body[0], body[1]]).into());
         let (packet, rest) = if kind & 6 > 0 { ([rest[0], rest[1]], &rest[2..]) } else { ([0; 2], rest) };
         let text = [topic, &rest[1 + usize::from(rest[0])..]].map(String::from_utf8_lossy).join(" ");
         Message { text, flags: kind & 0x0f, packet }

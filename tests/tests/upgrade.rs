@@ -37,10 +37,16 @@ impl Fixture {
         Fixture { version, source, manifest, root }
     }
 
+    /// Returns the SQL dump of a server. Its channels `team.…` become `téam.…`, spelled as those versions stored them.
+    fn dump(&self, server: &str) -> String {
+        let dump = fs::read_to_string(self.source.join(format!("{server}.sql"))).unwrap();
+        dump.replace("team.", "t%C3%A9am.").replace("team/", "téam/")
+    }
+
     fn load_sqlite(&self, server: &str) {
         let directory = self.root.path().join(server);
         fs::create_dir_all(&directory).unwrap();
-        let dump = fs::read_to_string(self.source.join(format!("{server}.sql"))).unwrap();
+        let dump = self.dump(server);
         let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
         // The tables are in alphabetical order.
         database.execute_batch(&format!("PRAGMA foreign_keys = OFF; {dump}")).unwrap();
@@ -83,19 +89,19 @@ impl Fixture {
         assert!(rules.contains("192.0.2.7"), "the address ban is missing: {rules}");
         for credential in ["bob correct horse", self.token("bob")] {
             let mut bob = login(hub, credential);
-            bob.ask("publish team.new allowed").ok();
-            for denied in ["publish team.secret x", "subscribe other", "account add zoe"] {
+            bob.ask("publish téam.new allowed").ok();
+            for denied in ["publish téam.secret x", "subscribe other", "account add zoe"] {
                 assert_eq!(bob.ask(denied).code(), "not-allowed", "{denied}");
             }
         }
 
         let mut narrow = login(hub, self.token("narrow"));
-        narrow.ask("publish team.builds allowed").ok();
-        assert_eq!(narrow.ask("publish team.new x").code(), "not-allowed");
+        narrow.ask("publish téam.builds allowed").ok();
+        assert_eq!(narrow.ask("publish téam.new x").code(), "not-allowed");
 
         let mut anonymous = hub.client(Encoding::Json);
         anonymous.ask("subscribe status").ok();
-        assert_eq!(anonymous.ask("subscribe team.ops").code(), "not-allowed");
+        assert_eq!(anonymous.ask("subscribe téam.ops").code(), "not-allowed");
 
         for label in ["revoked", "expired", "eve", "mallory"] {
             let reply = hub.client(Encoding::Json).ask(&format!("login {}", self.token(label)));
@@ -105,27 +111,27 @@ impl Fixture {
 
     fn check_channels(&self, hub: &Hub) {
         let mut bob = login(hub, self.token("bob"));
-        let topic = bob.ask("topic team.ops");
+        let topic = bob.ask("topic téam.ops");
         assert_eq!([&topic.json()["topic"], &topic.json()["set_by"]], ["Release 4.2", "bob"]);
 
-        let messages = bob.ask("history team.ops").json()["messages"].clone();
+        let messages = bob.ask("history téam.ops").json()["messages"].clone();
         assert_eq!(messages[0]["id"], self.manifest["message_id"]);
         assert_eq!([&messages[0]["from"], &messages[0]["data"]], ["bob", "build 512 failed"]);
         assert_eq!(messages[0]["headers"], json!({"title": "CI"}));
         assert_eq!(messages[1]["data"], json!({"build": 513, "path": "C:\\new\\it's ✓"}));
-        assert_eq!(history(hub, "team.chat"), ["hello"]);
+        assert_eq!(history(hub, "téam.chat"), ["hello"]);
         assert_eq!(history(hub, "audit"), [0, 1, 2, 3, 4]);
         // One fixture has the dead letter still in the staging queue.
         let letters = wait::until("the dead letter", || {
             Some(history(hub, "$dead.workers")).filter(|all| !all.is_empty())
         });
         assert_eq!(letters, ["impossible"]);
-        assert!(history(hub, "team.old").is_empty());
+        assert!(history(hub, "téam.old").is_empty());
     }
 
     /// The key that 0.2.0 has stored names no account, so it must not suppress the message of one.
     fn check_idempotency_key(&self, hub: &Hub) {
-        let publish = json!({"op": "publish", "channel": "team.ops", "data": "again", "once": "build-512"});
+        let publish = json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
         let ids =
             [(); 2].map(|()| login(hub, self.token("bob")).ask_object(publish.clone()).json()["id"].clone());
         assert_eq!(ids[0], ids[1]);
@@ -150,16 +156,16 @@ impl Fixture {
         let mut app =
             Connect { id: "app", expiry_s: 255, token: self.token("bob"), ..Connect::default() }.to(hub);
         assert!(app.was_there);
-        assert_eq!(app.take(), "team/sensors/door open");
-        hub.operator().ask("publish team.sensors.door closed").ok();
-        assert_eq!(app.take(), "team/sensors/door closed");
-        app.subscribe("team/lamp", 0);
-        assert_eq!(app.take(), "team/lamp on");
+        assert_eq!(app.take(), "téam/sensors/door open");
+        hub.operator().ask("publish téam.sensors.door closed").ok();
+        assert_eq!(app.take(), "téam/sensors/door closed");
+        app.subscribe("téam/lamp", 0);
+        assert_eq!(app.take(), "téam/lamp on");
     }
 
     fn check_jobs(&self, hub: &Hub, expected: &[&str]) {
         let mut bob = login(hub, self.token("bob"));
-        bob.ask("subscribe team.jobs group=workers ack=on").ok();
+        bob.ask("subscribe téam.jobs group=workers ack=on").ok();
         let mut jobs = Vec::new();
         for _ in expected {
             let job = bob.event();
@@ -171,9 +177,9 @@ impl Fixture {
     }
 
     fn check_schedules(&self, hub: &Hub, pending: usize) {
-        wait::until("the overdue schedule", || (history(hub, "team.due") == ["overdue"]).then_some(()));
+        wait::until("the overdue schedule", || (history(hub, "téam.due") == ["overdue"]).then_some(()));
         let mut bob = login(hub, self.token("bob"));
-        let schedules = bob.ask("schedules team.later").json()["schedules"].as_array().unwrap().clone();
+        let schedules = bob.ask("schedules téam.later").json()["schedules"].as_array().unwrap().clone();
         assert_eq!(schedules.len(), pending);
         for schedule in schedules {
             bob.ask(&format!("cancel {}", schedule["id"].as_str().unwrap())).ok();
@@ -197,7 +203,7 @@ fn history(hub: &Hub, channel: &str) -> Vec<Value> {
 
 /// Selects the channels that still have the retention of the fixture.
 const SAME_RETENTION: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
-    OR name = 'team.ops' AND keep_ms = 3153600000000 AND keep_bytes = 1048576)";
+    OR name = 'téam.ops' AND keep_ms = 3153600000000 AND keep_bytes = 1048576)";
 
 /// The versions that have fixtures of a single server. The second is a commit, the first in which servers share a database.
 const VERSIONS: [&str; 2] = ["0.2.0", "72804867"];
@@ -220,7 +226,9 @@ fn postgres_data_survives_an_upgrade() {
     let Some(postgres) = postgres::shared() else { return };
     for version in VERSIONS {
         let (fixture, url) = (Fixture::of_version(version, "postgres"), postgres.database());
-        let loaded = postgres.psql(&url).arg("-f").arg(fixture.source.join("alpha.sql")).output().unwrap();
+        let dump = fixture.root.path().join("alpha.sql");
+        fs::write(&dump, fixture.dump("alpha")).unwrap();
+        let loaded = postgres.psql(&url).arg("-f").arg(dump).output().unwrap();
         assert!(loaded.status.success(), "{loaded:?}");
         fixture.check_standalone(|| fixture.server("alpha").args(["--store", &url]));
 
@@ -260,7 +268,7 @@ fn check_merged(fixture: &Fixture, [alpha, beta]: &[Hub; 2]) {
         fixture.check_access(hub);
         fixture.check_channels(hub);
         fixture.check_attachment(hub);
-        assert_eq!(history(hub, "team.ops")[2], "from beta");
+        assert_eq!(history(hub, "téam.ops")[2], "from beta");
     }
     fixture.check_offline_message(beta);
     fixture.check_mqtt(alpha);

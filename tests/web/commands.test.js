@@ -72,3 +72,9 @@ test("a refusal that names a key of JSON says instead how the command is typed",
   assert.equal(explain(said, "account", TABLE), "Something is missing. The command is /account add|change|delete NAME [role=admin] [PASSWORD]");
   assert.equal(explain("ops is closed to you", "pub", TABLE), "ops is closed to you");
 });
+
+test("a name with a space is in double quotes", () => {
+  becomes('publish "living room" "on"', { op: "publish", channel: "living room", data: '"on"' });
+  becomes('join büro "living room" since=1h', { op: "subscribe", since: "1h", channels: ["büro", "living room"] });
+  becomes("history 5", { op: "history", channel: "#living room", limit: 5 }, "#living room");
+});

@@ -16,7 +16,7 @@ fn what_the_hub_would_refuse_is_refused_with_its_words() {
             Error::Refused(refusal) => refusal.code,
             other => panic!("{other}"),
         };
-        assert_eq!(code(client.publish("a b", 1).await.unwrap_err()), Code::BadChannel);
+        assert_eq!(code(client.publish("a..b", 1).await.unwrap_err()), Code::BadChannel);
         assert_eq!(code(client.publish("a.*", 1).await.unwrap_err()), Code::BadChannel);
         assert_eq!(code(client.subscribe(["a..b"]).await.unwrap_err()), Code::BadChannel);
         assert_eq!(code(client.message("nobody", 1).await.unwrap_err()), Code::NoSuchClient);

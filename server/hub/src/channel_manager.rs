@@ -31,8 +31,14 @@ use std::sync::Arc;
 const MAX_STEPS: usize = 64;
 /// With more unsaved channels and no memory to spare, publishers cannot open new ones. A guess at half a megabyte.
 const MAX_UNSAVED: usize = 1_000;
-/// Memory that a subscription takes. Measured with patterns of 16 tokens.
+/// Memory that a subscription takes. Measured with short patterns of 16 tokens.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
+
+/// Estimates the memory of a subscription. Its pattern is stored whole, and token by token in the matcher.
+fn subscription_bytes(pattern: &Pattern) -> usize {
+    let (text, per_token) = (pattern.as_str(), SUBSCRIPTION_BYTES / 16);
+    SUBSCRIPTION_BYTES.max(2 * text.len() + per_token * text.split('.').count())
+}
 
 /// Whether each server has its own channel of that name, for events about itself.
 pub fn is_servers_own(name: &str) -> bool {
@@ -492,7 +498,8 @@ impl ChannelManager {
         if !client.has_room_for(&new, max) {
             return Err(full());
         }
-        if !memory::may_hold(client.subscription_count() * SUBSCRIPTION_BYTES) {
+        let bytes = subscription_bytes(&pattern);
+        if !memory::may_hold(client.subscription_count() * bytes) {
             return Err(memory::refusal());
         }
         if let Some(group) = &new.group {
@@ -502,7 +509,7 @@ impl ChannelManager {
                 return Err(Refusal::new(Code::TooMany, message));
             }
         }
-        let new = Subscription { leases: client.lease_subscription(&new, SUBSCRIPTION_BYTES)?, ..new };
+        let new = Subscription { leases: client.lease_subscription(&new, bytes)?, ..new };
         // Open the channel before taking the client's lock, because that may have to make room.
         let literal = pattern.to_channel();
         let opener = || IdleChannels::key(client.tenant());

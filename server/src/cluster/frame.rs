@@ -279,9 +279,9 @@ fn framed(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// For names, which have at most 200 bytes.
+/// Appends a name, after its length in two bytes.
 fn push_short(text: &str, out: &mut Vec<u8>) {
-    out.push(u8::try_from(text.len()).expect("names are validated on input"));
+    out.extend_from_slice(&u16::try_from(text.len()).expect("names are validated on input").to_be_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -399,7 +399,7 @@ impl<'a> Reader<'a> {
     }
 
     fn short(&mut self) -> Result<&'a str, &'static str> {
-        let length = self.byte()?;
+        let length = u16::from_be_bytes(self.array()?);
         self.text(usize::from(length))
     }
 

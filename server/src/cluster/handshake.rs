@@ -28,7 +28,7 @@ const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 /// Separates the handshake's key from other keys derived from the secret.
 const PURPOSE: &[u8] = b"hubbub link";
 /// The oldest and the newest version of the link protocol that this server speaks.
-const PROTOCOL: [u16; 2] = [2, 2];
+const PROTOCOL: [u16; 2] = [3, 3];
 /// The longest handshake message. Real ones have 300 to 500 bytes.
 const MAX_MESSAGE: usize = 4 * 1024;
 /// The longest version string: room for `10.20.30-nightly.20260501+abcdef`.

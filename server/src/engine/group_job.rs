@@ -2,7 +2,7 @@
 
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::is_dead;
+use hubbub_shared::names::{is_dead, respell};
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
@@ -79,7 +79,7 @@ impl Failure {
                 job.append(name, &value);
             }
         });
-        Some((letter.get("channel")?.into_owned(), job))
+        Some((respell(&letter.get("channel")?).into_owned(), job))
     }
 }
 
@@ -121,6 +121,8 @@ impl GroupJob {
 
     /// Encodes a message.
     pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
+        // It may come from the history of an earlier version.
+        let item = Item { reply: item.reply.as_deref().map(respell), ..item };
         GroupJob {
             key: envelope.id.to_string(),
             channel: channel.to_owned(),

@@ -15,7 +15,7 @@ use hubbub_shared::command::Value;
 use hubbub_shared::event::Message;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::names::{channel_str, client_str, quote, Pattern};
+use hubbub_shared::names::{channel_str, client_str, quote, respell, Pattern};
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{HistoryReply, ImportReply, Reply};
 use std::collections::BTreeSet;
@@ -71,9 +71,14 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     let Call { server, caller, command, batch } = call;
     caller.client()?;
     let Some(Value::Json(raw)) = command.value("messages") else { return Err(command.missing("messages")) };
-    let messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
+    let mut messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
         Refusal::bad_argument(format!("messages must be an array of messages as history has them: {error}"))
     })?;
+    // The export may come from an earlier version.
+    for message in &mut messages {
+        message.channel = respell(&message.channel).into_owned();
+        message.reply = message.reply.as_deref().map(|reply| respell(reply).into_owned());
+    }
     let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
     batch.worked(raw.len());
     let latest = MessageId::place_at(server.hub.channels.history.clock_ms(batch.now.unix_ms) + 1);

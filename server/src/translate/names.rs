@@ -1,79 +1,67 @@
-//! MQTT's topics and NATS's subjects as channels, and back. A character that one side lacks is percent-encoded there, and
-//! an empty level is `%`. Pure.
+//! Maps MQTT topics and NATS subjects to channel names, and back. The mapping is a bijection, so a name reaches subscribers
+//! byte for byte, and no channel can pass for another.
+//!
+//! A level stands for the same text as its [`token`]. A character that the protocol does not allow in a level is
+//! percent-encoded there. A level that merely looks like such an escape gets one more `25`: the text `%2F` is `%252F`.
 
 use super::is_printable;
-use hubbub_shared::names::{channel_str, client_str, is_in_token, Pattern};
+use hubbub_shared::names::{channel_str, client_str, token, Pattern, OWN_PREFIXES};
 use hubbub_shared::refusal::Refusal;
-use percent_encoding::{percent_decode, percent_encode_byte};
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// How a protocol writes names.
+/// The syntax of names in a protocol.
 pub struct Naming {
-    separator: u8,
+    separator: char,
     /// The wildcards for one level and for all that follow.
     wildcards: [&'static str; 2],
-    /// What a level cannot contain, beside control characters.
-    lacks: &'static [u8],
-    /// An empty level.
-    empty: &'static str,
+    /// The printable characters that a level cannot contain.
+    reserved: &'static [char],
+    /// Whether a level may be empty, unless it is the only one.
+    has_empty_levels: bool,
 }
 
-/// MQTT's.
-pub const TOPICS: Naming = Naming { separator: b'/', wildcards: ["+", "#"], lacks: b"/+#", empty: "" };
-/// NATS's.
-pub const SUBJECTS: Naming = Naming { separator: b'.', wildcards: ["*", ">"], lacks: b". ", empty: "%" };
-
-/// First levels that keep their `$`: the hub's own channels.
-const OWN: [&str; 3] = ["$sys", "$inbox", "$dead"];
+/// MQTT topics.
+pub const TOPICS: Naming =
+    Naming { separator: '/', wildcards: ["+", "#"], reserved: &['/', '+', '#'], has_empty_levels: true };
+/// NATS subjects.
+pub const SUBJECTS: Naming =
+    Naming { separator: '.', wildcards: ["*", ">"], reserved: &['.', ' '], has_empty_levels: false };
 
 impl Naming {
-    /// The channel of a name. It may be too long, or invalid if the name is.
+    /// Returns the channel of a name. It may be too long, or invalid if the name is.
     #[inline]
     pub fn channel<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        let stays = |byte| is_in_token(byte) && byte != b'%' || byte == b'.';
-        match self.separator == b'.' && name.bytes().all(stays) {
-            true => Cow::Borrowed(name),
-            false => Cow::Owned(self.encode(name, false)),
+        if self.separator == '.' && name.bytes().all(|byte| token::is_plain(byte) || byte == b'.') {
+            return Cow::Borrowed(name);
         }
+        Cow::Owned(self.encode(name, false))
     }
 
-    /// The same, checked.
+    /// Returns the channel of a name. Fails with `bad-channel` if it is invalid or too long.
     pub fn valid_channel<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, Refusal> {
         let channel = self.channel(name);
         channel_str(&channel)?;
         Ok(channel)
     }
 
-    /// The pattern of a name with wildcards.
+    /// Returns the pattern of a name with wildcards. Fails with `bad-channel` if it is invalid or too long.
     pub fn pattern(&self, name: &str) -> Result<Pattern, Refusal> {
         Pattern::parse(&self.encode(name, true))
     }
 
-    fn lacks(&self, byte: u8) -> bool {
-        byte.is_ascii_control() || self.lacks.contains(&byte)
-    }
-
     fn encode(&self, name: &str, is_wild: bool) -> String {
+        let allows_empty = self.has_empty_levels && name.contains(self.separator);
         let mut out = String::with_capacity(name.len() + 1);
-        for mut level in name.as_bytes().split(|byte| *byte == self.separator) {
-            let is = |text: &str| level == text.as_bytes();
-            let whole = match OWN.iter().find(|own| out.is_empty() && is(own)) {
-                Some(own) => own,
-                None if is(self.empty) => "%",
-                None if is_wild && is(self.wildcards[0]) => "*",
-                None if is_wild && is(self.wildcards[1]) => ">",
-                None => "",
-            };
-            out.push_str(whole);
-            while let (Some(first), "") = (level.first(), whole) {
-                let (byte, length) = self.escaped(level).map_or((*first, 1), |byte| (byte, 3));
-                match is_in_token(byte) && byte != b'%' {
-                    true => out.push(byte as char),
-                    false => out.push_str(percent_encode_byte(byte)),
-                }
-                level = &level[length..];
+        for (index, level) in name.split(self.separator).enumerate() {
+            match level {
+                // The empty token makes the name invalid.
+                "" if !allows_empty => {}
+                _ if index == 0 && OWN_PREFIXES.contains(&level) => out.push_str(level),
+                _ if is_wild && level == self.wildcards[0] => out.push('*'),
+                _ if is_wild && level == self.wildcards[1] => out.push('>'),
+                _ => token::encode(&self.unescape(level, allows_empty), index == 0, &mut out),
             }
             out.push('.');
         }
@@ -81,53 +69,84 @@ impl Naming {
         out
     }
 
-    /// The character at the start, if it is percent-encoded because this protocol lacks it.
-    #[inline]
-    fn escaped(&self, level: &[u8]) -> Option<u8> {
-        let start = level.get(..3).filter(|start| start[0] == b'%')?;
-        percent_decode(start)
-            .next()
-            .filter(|byte| self.lacks(*byte) && percent_encode_byte(*byte).as_bytes() == start)
-    }
-
     /// Appends the name of a channel.
     #[inline]
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
-        if self.separator == b'.' && !channel.as_bytes().contains(&b'%') {
-            return out.extend_from_slice(channel.as_bytes());
-        }
-        if channel.bytes().any(|byte| matches!(byte, b'%' | b'/' | b'+')) {
+        let separator = self.separator as u8;
+        let [first, second] = if separator == b'.' { [b' '; 2] } else { [b'/', b'+'] };
+        if memchr::memchr3(b'%', first, second, channel.as_bytes()).is_some() {
             return out.extend_from_slice(self.name(channel).as_bytes());
         }
-        out.extend(channel.bytes().map(|byte| if byte == b'.' { self.separator } else { byte }));
+        out.extend(channel.bytes().map(|byte| if byte == b'.' { separator } else { byte }));
     }
 
-    /// The name of a channel. If no name leads to the channel, nothing is decoded: `%41` must not pass for `A`.
+    /// Returns the name of a channel.
     pub fn name(&self, channel: &str) -> String {
-        let write = |decodes: bool| {
-            let mut out = Vec::new();
-            for token in channel.split('.') {
-                let bytes: Cow<'_, [u8]> = match token {
-                    _ if !decodes => token.as_bytes().into(),
-                    "%" => self.empty.as_bytes().into(),
-                    _ => percent_decode(token.as_bytes()).into(),
-                };
-                for byte in bytes.iter() {
-                    match self.lacks(*byte) {
-                        true => out.extend_from_slice(percent_encode_byte(*byte).as_bytes()),
-                        false => out.push(*byte),
-                    }
-                }
-                out.push(self.separator);
-            }
-            out.pop();
-            String::from_utf8(out).unwrap_or_default()
-        };
-        let is_right = |name: &String| {
-            !name.is_empty() && name.chars().all(is_printable) && self.channel(name) == channel
-        };
-        Some(write(true)).filter(is_right).unwrap_or_else(|| write(false))
+        let allows_empty = self.has_empty_levels && channel.contains('.');
+        let mut out = String::with_capacity(channel.len() + 1);
+        for token in channel.split('.') {
+            self.escape(token::decode(token).as_deref().unwrap_or(token), allows_empty, &mut out);
+            out.push(self.separator);
+        }
+        out.pop();
+        out
     }
+
+    /// Appends the level for a text.
+    fn escape(&self, text: &str, allows_empty: bool, out: &mut String) {
+        if !allows_empty && (text.is_empty() || is_escaped_empty(text)) {
+            return out.extend([text, if text.is_empty() { token::EMPTY } else { "25" }]);
+        }
+        for (at, ch) in text.char_indices() {
+            if self.is_reserved(ch) || self.escape_at(&text[at..]).is_some() {
+                token::push_escaped(ch, out);
+            } else {
+                out.push(ch);
+            }
+        }
+    }
+
+    /// Reverses [`Naming::escape`].
+    fn unescape<'a>(&self, level: &'a str, allows_empty: bool) -> Cow<'a, str> {
+        if !level.contains('%') {
+            return Cow::Borrowed(level);
+        }
+        if !allows_empty && is_escaped_empty(level) {
+            return Cow::Borrowed(level.strip_suffix("25").unwrap_or_default());
+        }
+
+        let (mut text, mut rest) = (String::with_capacity(level.len()), level);
+        while let Some(first) = rest.chars().next() {
+            let (ch, length) = self.escape_at(rest).unwrap_or((first, first.len_utf8()));
+            text.push(ch);
+            rest = &rest[length..];
+        }
+        Cow::Owned(text)
+    }
+
+    /// If `text` starts with an escape, returns its character and its length. `%25` counts only in front of another one.
+    fn escape_at(&self, text: &str) -> Option<(char, usize)> {
+        let after_percent = text.strip_prefix('%')?;
+        let digits = after_percent.trim_start_matches("25");
+        // A character has up to four bytes, of which the first has lost its `%`.
+        let decoded = [2, 5, 8, 11].into_iter().find_map(|length| {
+            let written = format!("%{}", digits.get(..length)?);
+            let ch = token::decode(&written)?.chars().next().filter(|ch| self.is_reserved(*ch))?;
+            let mut canonical = String::new();
+            token::push_escaped(ch, &mut canonical);
+            (canonical == written).then_some((ch, written.len()))
+        })?;
+        Some(if digits.len() < after_percent.len() { ('%', 3) } else { decoded })
+    }
+
+    fn is_reserved(&self, ch: char) -> bool {
+        self.reserved.contains(&ch) || !is_printable(ch)
+    }
+}
+
+/// Returns whether a text is `%`, `%25`, `%2525` and so on. These stand for the empty text where a level cannot be empty.
+fn is_escaped_empty(text: &str) -> bool {
+    text.trim_end_matches("25") == token::EMPTY
 }
 
 /// The hub's name for a group. A name that it does not allow becomes a hash.
@@ -146,20 +165,19 @@ mod tests {
     fn one_channel_has_a_name_in_each_protocol() {
         for (topic, channel, subject) in [
             ("home/kitchen/temp", "home.kitchen.temp", "home.kitchen.temp"),
-            ("v1.2/living room", "v1%2E2.living%20room", "v1%2E2.living%20room"),
+            ("v1.2/living room", "v1%2E2.living room", "v1%2E2.living%20room"),
             ("/a//", "%.a.%.%", "%.a.%.%"),
-            ("küche/50%", "k%C3%BCche.50%25", "küche.50%"),
+            ("küche/50%", "küche.50%", "küche.50%"),
+            ("k%C3%BCche", "k%25C3%25BCche", "k%C3%BCche"),
+            ("ku\u{308}che", "ku%CC%88che", "ku\u{308}che"),
             ("a%2Fb/c%2B", "a/b.c+", "a/b.c+"),
-            ("$SRV/PING", "%24SRV.PING", "$SRV.PING"),
+            ("a%252Fb", "a%252Fb", "a%2Fb"),
+            ("$SRV/$state", "%24SRV.$state", "$SRV.$state"),
             ("$sys/client/opened", "$sys.client.opened", "$sys.client.opened"),
         ] {
             assert_eq!([TOPICS.channel(topic), SUBJECTS.channel(subject)], [channel; 2]);
-            assert_eq!([TOPICS.name(channel), SUBJECTS.name(channel)], [topic, subject]);
+            assert_eq!([pushed(&TOPICS, channel), pushed(&SUBJECTS, channel)], [topic, subject]);
         }
-        assert_eq!(
-            ["%41", "%24sys.x", "%", "%FF"].map(|channel| TOPICS.name(channel)),
-            ["%41", "%24sys/x", "%", "%FF"]
-        );
     }
 
     fn pushed(naming: &Naming, channel: &str) -> String {
@@ -170,21 +188,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_topic_comes_back_as_it_was(topic in "([a/.%$*> ü😀]|%2F|%2E|%2f|%25|%00|\\$sys){1,12}") {
+        fn a_topic_comes_back_as_it_was(topic in "([a/.%$*> ü😀\u{308}\u{200b}]|%2F|%2E|%2f|25|%00|%C2|%85|\\$sys){1,12}") {
             prop_assert_eq!(&pushed(&TOPICS, &TOPICS.valid_channel(&topic).expect("a channel")), &topic);
         }
 
         #[test]
-        fn a_subject_comes_back_as_it_was(tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|%25){1,4}", 1..4)) {
+        fn a_subject_comes_back_as_it_was(tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|25){1,4}", 1..4)) {
             let subject = tokens.join(".");
             prop_assert_eq!(&pushed(&SUBJECTS, &SUBJECTS.valid_channel(&subject).expect("a channel")), &subject);
         }
 
         #[test]
-        fn no_channel_has_a_name_that_breaks_a_protocol(channel in "([a/+%]|%[0-2C][0-9A-F]|%85){1,6}") {
+        fn every_channel_has_a_valid_name_of_its_own(texts in prop::collection::vec("([a/+#%. \0\u{85}]|25|2F|20|C2%85){0,4}", 1..3)) {
+            let encode = |text: &String| {
+                let mut token = String::new();
+                token::encode(text, false, &mut token);
+                token
+            };
+            let channel = texts.iter().map(encode).collect::<Vec<_>>().join(".");
             for naming in [TOPICS, SUBJECTS] {
                 let name = pushed(&naming, &channel);
-                prop_assert!(!name.is_empty() && name.chars().all(is_printable) && !name.bytes().any(|byte| naming.lacks(byte)));
+                prop_assert!(!name.is_empty() && name.chars().all(|ch| ch == naming.separator || !naming.is_reserved(ch)));
+                prop_assert_eq!(naming.channel(&name), &*channel);
             }
         }
     }

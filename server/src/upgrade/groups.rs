@@ -5,6 +5,7 @@ use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::event::Message;
 use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::respell;
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::QueueId;
 use hubbub_store::{Error, Sql, Transaction};
@@ -61,7 +62,7 @@ fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
         Item { payload: Payload::Json(data.get()), headers: headers.as_json(), reply: reply.map(Into::into) };
 
     let envelope = Envelope { id: id?, origin, seq, at_ms, from, failure: None };
-    let mut job = GroupJob::encode(&message.channel, &envelope, item);
+    let mut job = GroupJob::encode(&respell(&message.channel), &envelope, item);
     (job.due_ms, job.attempts) = (Some(at_ms.min(Now::read().unix_ms)), attempts);
     Some(job)
 }

@@ -4,6 +4,7 @@ use crate::engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::{Item, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message_id::MessageId;
+use hubbub_shared::names::respell;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
 
@@ -41,6 +42,6 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
         from,
     };
     let payload = if row.get(7)? { Payload::Json(row.get(8)?) } else { Payload::Text(row.get(8)?) };
-    let item = Item { payload, headers: row.get(9)?, reply: row.get::<Option<&str>>(10)?.map(Into::into) };
-    Ok(Schedule::new(&scope, row.get(4)?, envelope, item.to_message()))
+    let item = Item { payload, headers: row.get(9)?, reply: row.get::<Option<&str>>(10)?.map(respell) };
+    Ok(Schedule::new(&scope, &respell(row.get(4)?), envelope, item.to_message()))
 }

@@ -33,6 +33,7 @@ mod migrations;
 mod page;
 mod postgres;
 pub mod repository;
+mod respell;
 pub mod sql;
 mod sqlite;
 mod traits;

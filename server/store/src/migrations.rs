@@ -29,8 +29,16 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/020_eviction_watermark.sql"),
     include_str!("../migrations/021_channel_order.sql"),
     include_str!("../migrations/022_attachment_filename.sql"),
+    UNICODE_NAMES,
     // Append here.
 ];
+
+const UNICODE_NAMES: &str = include_str!("../migrations/023_unicode_names.sql");
+
+/// Returns whether [`crate::respell`] must run after this migration, in the same transaction.
+pub(crate) fn respells_names(migration: &str) -> bool {
+    migration.lines().next() == UNICODE_NAMES.lines().next()
+}
 
 /// The tables with durable state that [`SHARED`] creates, parents first. [`crate::copy`] copies them.
 pub(crate) const TABLES: &[&str] = &[

@@ -5,6 +5,7 @@
 mod compared;
 mod crossing;
 mod mqtt;
+mod names;
 mod nats;
 mod rights;
 mod sessions;

@@ -75,7 +75,7 @@ fn wrong_requests_are_refused_with_the_numbers_that_clients_know() {
         ("POST /", &[], "{", 40024),
         ("POST /", &[], r#"{"topic":"a","priority":"5"}"#, 40024),
         ("POST /", &[], r#"{"message":"nowhere"}"#, 40009),
-        ("POST /a%20b", &[], "x", 40009),
+        ("POST /a%22b", &[], "x", 40009),
         ("POST /$sys.x", &[], "x", 40301),
         ("GET /a/json?since=yesterday", &[], "", 40008),
         ("GET /a/ws", &[], "", 40016),

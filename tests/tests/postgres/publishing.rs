@@ -82,11 +82,11 @@ fn what_a_hub_would_refuse_fails_in_the_transaction() {
     let url = server.database();
     let hub = on(&url, hub::builder()).start();
     for (arguments, told) in [
-        ("'a b', 'x'", "Names are like alerts.disk"),
+        ("'a..b', 'x'", "Names are like alerts.disk"),
         ("'$sys.x', 'x'", "not the name of a channel"),
         ("NULL, 'x'", "not the name of a channel"),
-        ("repeat('a', 201), 'x'", "not the name of a channel"),
-        ("repeat('a.', 16) || 'a', 'x'", "not the name of a channel"),
+        ("repeat('a', 1025), 'x'", "not the name of a channel"),
+        ("repeat('a.', 32) || 'a', 'x'", "not the name of a channel"),
         ("'a', NULL", "the message is null"),
         ("'a', repeat('x', 1000000)", "at most 1000000 bytes"),
         ("'a', 'x', '[]'", "an object of at most 64 strings"),
@@ -98,10 +98,55 @@ fn what_a_hub_would_refuse_fails_in_the_transaction() {
     }
     let mut eve = subscriber(&hub, "a.>");
     server.sql(&url, "CREATE ROLE shop LOGIN");
-    let longest = "SELECT hubbub_publish(repeat('a.', 15) || repeat('b', 170), 'x')";
+    let longest = "SELECT hubbub_publish(repeat('a.', 31) || repeat('ü', 481), 'x')";
     let publish = || server.try_sql(&url.replace("hubbub@", "shop@"), longest);
     assert!(publish().unwrap_err().contains("permission denied"));
     server.sql(&url, "GRANT EXECUTE ON FUNCTION hubbub_publish(text, text, jsonb, text) TO shop");
     publish().unwrap();
     assert_eq!(eve.event().get("from"), "shop");
+}
+
+/// A name that only the function accepted would stay in `hubbub.incoming` for ever.
+#[test]
+fn the_function_and_the_server_agree_on_names() {
+    let Some(server) = postgres::shared() else { return };
+    let url = server.database();
+    let _hub = on(&url, hub::builder()).start();
+    let names = [
+        "büro",
+        "bu\u{308}ro",
+        "b%C3%BCro",
+        "a b",
+        "a  b",
+        " a",
+        "a .b",
+        "50%",
+        "50%25",
+        "%.a",
+        "v1%2E2",
+        "v1%2e2",
+        "%24SYS.a",
+        "%24sys.a",
+        "a.%24b",
+        "a.$b",
+        "❤️",
+        "🏳️‍🌈",
+        "a\u{fe0f}",
+        "می‌خواهم",
+    ];
+    let characters = (1..0x3200).chain(0xfd00..0x1_0000).filter_map(char::from_u32).filter(|ch| *ch != '.');
+    let names: Vec<_> =
+        names.map(String::from).into_iter().chain(characters.map(|ch| format!("_{ch}_"))).collect();
+    for names in names.chunks(4_000) {
+        let list = serde_json::to_string(names).unwrap().replace('\'', "''");
+        let select = format!(
+            "SELECT string_agg(hubbub.is_channel(name)::int::text, '' ORDER BY n)
+            FROM json_array_elements_text('{list}') WITH ORDINALITY AS names (name, n)"
+        );
+        let verdicts = server.sql(&url, &select);
+        assert_eq!(verdicts.len(), names.len());
+        for (name, verdict) in names.iter().zip(verdicts.chars()) {
+            assert_eq!(verdict == '1', hubbub_shared::names::channel_str(name).is_ok(), "{name:?}");
+        }
+    }
 }

@@ -115,13 +115,11 @@ fn the_grammar_of_channels_holds(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     let deep = |n: usize| vec!["t"; n].join(".");
-    for good in ["a", "A.b.C", "_-+=@:/~9", &"c".repeat(200), &deep(16)] {
+    for good in ["a", "A.b.C", "_-+=@:/~9", "ø.$b", &"c".repeat(1024), &deep(32)] {
         assert_eq!(client.ask(&format!("publish {good} hi")).ok(), format!("published {good} to 0"));
         assert_eq!(client.ask(&format!("publish #{good} hi")).ok(), format!("published {good} to 0"));
     }
-    for bad in
-        [".", "a.", ".a", "a..b", "a$b", "a.$b", "$", "ø", "##a", "a,b", "a\\b", &"c".repeat(201), &deep(17)]
-    {
+    for bad in [".", "a.", ".a", "a..b", "$", "%C3%B8", "##a", "a,b", "a\\b", &"c".repeat(1025), &deep(33)] {
         assert_eq!(client.ask(&format!("publish {bad} hi")).code(), "bad-channel", "{bad}");
         assert_eq!(client.ask(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
         assert_eq!(client.ask(&format!("create {bad}")).code(), "bad-channel", "{bad}");

@@ -216,7 +216,7 @@ fn every_refusal_has_its_code_and_says_what_is_right(encoding: Encoding) {
         ("publish a.> hi", "bad-channel", "wildcards"),
         ("subscribe a*", "bad-channel", "whole tokens"),
         ("subscribe >.a", "bad-channel", "end"),
-        ("create ø", "bad-channel", "A-Z"),
+        ("create %C3%B8", "bad-channel", "ø"),
         ("channels a..b", "bad-channel", "empty"),
         ("publish $sys.client.opened hi", "not-allowed", "hub"),
         ("create $sys.mine", "not-allowed", "hub"),

@@ -9,6 +9,7 @@ use crate::words::free_text;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
 use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::text::quoted_list;
 use serde_json::{json, Value};
 
 /// Show what the hub knows of a client
@@ -43,7 +44,7 @@ fn client_facts(info: &ClientInfo) -> Vec<(&'static str, String)> {
         ("connected_at", info.connected_at.clone()),
         ("duration", lasted(info.duration_s)),
         ("encoding", info.encoding.clone()),
-        ("channels", info.channels.join(" ")),
+        ("channels", quoted_list(&info.channels)),
         ("welcome", info.welcome.clone().unwrap_or_default()),
     ];
     if let Some(account) = &info.account {

@@ -9,6 +9,7 @@ use crate::table::{Side, Table};
 use clap::Args;
 use hubbub_client::reply::{AccessReply, DecisionReply, TokenInfo};
 use hubbub_shared::encoding::escape::shown;
+use hubbub_shared::encoding::text::quoted_list;
 use serde_json::value::RawValue;
 use serde_json::{json, Value};
 
@@ -100,7 +101,14 @@ fn token_table(list: &[TokenInfo]) -> Table {
         let can: Vec<String> = token.can.iter().flatten().map(ToString::to_string).collect();
         let time = |at: &Option<String>| at.as_deref().map_or_else(|| "never".to_owned(), in_words);
         let (used, ends) = (time(&token.used_at), time(&token.expires_at));
-        tokens.row([token.id.clone(), token.account.clone(), token.label.clone(), can.join(" "), used, ends]);
+        tokens.row([
+            token.id.clone(),
+            token.account.clone(),
+            token.label.clone(),
+            quoted_list(&can),
+            used,
+            ends,
+        ]);
     }
     tokens
 }

@@ -7,6 +7,7 @@ use crate::table::{lasted, Side, Table};
 use hubbub_client::{Event, Gap, Message};
 use hubbub_shared::encoding::escape::{push_shown, shown};
 use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::reply::{ClientInfo, PublishedReply, ServerInfo};
 
 /// `1 message`, `2 messages`.
@@ -181,7 +182,7 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
     ]);
     for c in clients {
         let (name, from, encoding, duration) = row(c);
-        table.row([name, from, encoding, duration, c.channels.join(" ")]);
+        table.row([name, from, encoding, duration, quoted_list(&c.channels)]);
     }
     table.render(style)
 }

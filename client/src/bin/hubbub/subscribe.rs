@@ -16,6 +16,7 @@ use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{Client, Delivery, Event, Events, Gap, Message, Since, Subscription, Terms};
 use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::notification::DEFAULT_PRIORITY;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::pin::pin;
@@ -112,7 +113,7 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
         (None, Some(since)) => client.subscribe_since(&args.channels, since).await?,
         (None, None) => client.subscribe(&args.channels).await?,
     };
-    aside(&format!("subscribed to {} on {}", args.channels.join(" "), client.server().server));
+    aside(&format!("subscribed to {} on {}", quoted_list(&args.channels), client.server().server));
     let listener = Listener {
         subscription: subscription.fuse(),
         events: events.fuse(),

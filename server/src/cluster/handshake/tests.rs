@@ -189,9 +189,9 @@ fn servers_with_overlapping_versions_meet() {
     let (a, b) = pair();
     for (range, code) in [
         ([1, 9], None),
-        ([0, 2], None),
-        ([3, 4], Some(Code::OtherVersion)),
-        ([1, 1], Some(Code::OtherVersion)),
+        ([0, 3], None),
+        ([4, 5], Some(Code::OtherVersion)),
+        ([1, 2], Some(Code::OtherVersion)),
     ] {
         let hello = Hello { protocol: range, ..Hello::new(a.ours(), b.me.id) };
         assert_eq!(hello.check(&b.me).map_err(|(code, _)| code).err(), code, "{range:?}");

@@ -1,8 +1,7 @@
 //! The tables in PostgreSQL, in a schema of their own, and how those of older versions become new ones.
 
 use super::connection::Connection;
-use crate::migrations;
-use crate::{Error, Kind};
+use crate::{migrations, respell, Error, Kind};
 
 /// The migrations that precede [`migrations::SHARED`].
 const OWN: &[&str] = &[
@@ -47,6 +46,9 @@ fn steps(connection: &mut Connection) -> Result<(), Error> {
     }
     for step in &steps[version..] {
         connection.script(step)?;
+        if migrations::respells_names(step) {
+            respell::run(connection, true)?;
+        }
     }
     if version < steps.len() {
         connection.script(&format!("UPDATE hubbub.hub SET version = {}", steps.len()))?;

@@ -104,8 +104,8 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
             CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
         FROM channel WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
         ORDER BY name COLLATE "C" LIMIT $4"#;
-    // Names are printable ASCII.
-    let (start, end) = (prefix.max(after), format!("{prefix}\x7f"));
+    // No name contains that noncharacter.
+    let (start, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
     let decode = |row: &Row| {
         Ok(Summary {
             name: row.get(0)?,

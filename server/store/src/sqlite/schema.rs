@@ -1,7 +1,8 @@
 //! The tables, and how files of older versions get them. Called when the writer opens a file.
 
-use super::dialect::translate_migration;
-use crate::migrations::{shared, SHARED};
+use super::dialect::{self, translate_migration};
+use crate::migrations::{respells_names, shared, SHARED};
+use crate::{respell, Error, Row, Sql, ToParam};
 use rusqlite::{Connection, Result};
 
 /// In the file's header, so that the file is recognised: `Hubb`.
@@ -38,15 +39,31 @@ pub fn version(connection: &Connection) -> Result<usize> {
 }
 
 /// Brings a file to the last version, each step as one transaction.
-pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<()> {
+pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
     for (version, step) in steps.iter().enumerate().skip(version(connection)?) {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;
+        if respells_names(step) {
+            respell::run(&mut Migrating(connection), false)?;
+        }
         transaction.pragma_update(None, "user_version", version as u32 + 1)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
         transaction.commit()?;
     }
     Ok(())
+}
+
+/// A connection inside the transaction of a migration.
+struct Migrating<'a>(&'a Connection);
+
+impl Sql for Migrating<'_> {
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+        Ok(dialect::query(self.0, sql, params)?)
+    }
+
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        Ok(dialect::execute(self.0, sql, params)?)
+    }
 }
 
 #[cfg(test)]

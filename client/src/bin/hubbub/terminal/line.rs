@@ -271,8 +271,8 @@ fn command(command: &Command<'_>, here: Here<'_>) -> Result<Action, Refusal> {
 
 /// In a channel its name may be left out: `/who`, `/topic`, `/topic A NEW ONE`, `/history 20`.
 fn about_here(line: &str, here: Here<'_>) -> Option<String> {
-    let channel = here.channel().filter(|_| here.marked == Marked::BySlash)?;
-    let mut words = line.split_ascii_whitespace();
+    let channel = text::quoted(here.channel().filter(|_| here.marked == Marked::BySlash)?);
+    let mut words = text::split_arguments(line);
     let (verb, first) = (words.next()?, words.next());
     let op = op_of(verb)?;
     let number = first.filter(|word| op == Op::History && word.bytes().all(|b| b.is_ascii_digit()));
@@ -396,6 +396,17 @@ mod tests {
         assert_eq!(ask("/drain 500"), ("drain", json!({"deadline_ms": 500}), true));
         assert!(ask("/welcome scope=server hi").2);
         assert!(!ask("/welcome scope=server").2 && !ask("/welcome hi").2);
+    }
+
+    #[test]
+    fn a_channel_with_a_space_is_quoted() {
+        let room = Target::Channel("living room".into());
+        let Ok(Action::Ask(ask)) = interpret("/history 5", at(&room, Marked::BySlash)) else {
+            panic!("a command")
+        };
+        assert_eq!(Value::from(ask.args), json!({"channel": "living room", "limit": 5}));
+        let Action::Join { patterns, .. } = typed("/join \"living room\" büro") else { panic!("a join") };
+        assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["living room", "büro"]);
     }
 
     #[test]

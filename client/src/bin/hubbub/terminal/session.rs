@@ -16,6 +16,7 @@ use hubbub_client::{Client, Error, Event, Refusal, Requests, Subscription};
 use hubbub_shared::command::Op;
 use hubbub_shared::encoding::escape::shown;
 use hubbub_shared::encoding::text;
+use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::refusal::Code;
@@ -309,7 +310,7 @@ impl Session {
             if !joined.is_empty() {
                 outcome.lines = match form {
                     Form::Json => format!("{}\n", json!({ "channels": joined })).into_bytes(),
-                    _ => done(form, format!("subscribed to {}", joined.join(" "))),
+                    _ => done(form, format!("subscribed to {}", quoted_list(&joined))),
                 };
             }
             outcome
@@ -340,7 +341,7 @@ impl Session {
                 }
             }
             if !names.is_empty() {
-                outcome.lines = done(form, format!("unsubscribed from {}", names.join(" ")));
+                outcome.lines = done(form, format!("unsubscribed from {}", quoted_list(&names)));
             }
             outcome
         }

@@ -10,7 +10,7 @@ use crate::operations::{Run, Server};
 use crate::translate::TOPICS;
 use hubbub_hub::check_size;
 use hubbub_hub::{Batch, CommitReceipt, PendingCommand, Published};
-use hubbub_shared::limits::MAX_CHANNEL_BYTES;
+use hubbub_shared::limits::MAX_ENCODED_CHANNEL_BYTES;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::PACKET_BYTES;
 use std::borrow::Cow;
@@ -30,7 +30,11 @@ impl Connection {
             BAD_ALIAS,
             "a topic alias is a number from 1 to 64",
         )?;
-        ensure(message.topic.len() <= 3 * MAX_CHANNEL_BYTES, BAD_TOPIC, "a topic has at most 200 bytes")?;
+        ensure(
+            message.topic.len() <= MAX_ENCODED_CHANNEL_BYTES,
+            BAD_TOPIC,
+            "a topic has at most 1024 bytes",
+        )?;
         if !message.topic.is_empty() {
             self.aliases.insert(alias, message.topic.into());
         }

@@ -3,6 +3,7 @@
 
 use crate::terminal::local::{Local, LOCALS};
 use hubbub_shared::command::{Arg, Kind, Op, Spoken, Verb, VERBS};
+use hubbub_shared::encoding::text;
 
 /// Maximum number of candidates. The popup shows a dozen; with fifty, people type another letter.
 pub const MAX_CANDIDATES: usize = 50;
@@ -196,7 +197,7 @@ impl<'a> Place<'a> {
 
 /// The kind of the argument after these words of a command.
 fn argument(before: &str, commands: &[Row<'_>]) -> Wanted {
-    let mut words = before[1..].split_whitespace();
+    let mut words = text::split_arguments(&before[1..]);
     // `/ name` is no command.
     let name = words.next().filter(|name| before[1..].starts_with(name));
     let Some(row) = name.and_then(|name| commands.iter().find(|row| row.is_called(name))) else {
@@ -244,9 +245,9 @@ pub fn complete(line: &str, cursor: usize, known: &Known<'_>) -> Option<Completi
 fn arguments(wanted: Wanted, typed: &str, known: &Known<'_>) -> Vec<Candidate> {
     // People type `#` or `@` where the hub wants the bare name.
     let name = typed.trim_start_matches(match wanted {
-        Wanted::Channel => '#',
-        Wanted::Person => '@',
-        _ => '/',
+        Wanted::Channel => &['#', '"'][..],
+        Wanted::Person => &['@'],
+        _ => &['/'],
     });
     match wanted {
         Wanted::Command => commands(name, known.commands, ""),
@@ -275,7 +276,10 @@ fn names(typed: &str, list: &[impl AsRef<str>], before: &str, behind: &str) -> V
     ranked.sort_by_key(|name| (!name.eq_ignore_ascii_case(typed), name.starts_with("anon-")));
     ranked
         .into_iter()
-        .map(|name| Candidate { text: format!("{before}{name}{behind}"), about: String::new() })
+        .map(|name| Candidate {
+            text: format!("{before}{}{behind}", text::quoted(name)),
+            about: String::new(),
+        })
         .collect()
 }
 

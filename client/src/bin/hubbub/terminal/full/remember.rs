@@ -7,7 +7,7 @@
 use crate::connect::state_folder;
 use crate::files::{private, private_folder, replace};
 use crate::terminal::line::person;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{respell, Pattern};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -23,8 +23,8 @@ const MAX_BYTES: usize = 4 << 20;
 /// Messages to keep of senders without a name, and their total bytes. Guesses: one night of scripts.
 const MAX_NOTES: usize = 100;
 const MAX_NOTE_BYTES: usize = 64 << 10;
-/// Bytes of the name of a conversation that is muted or shown. Channel names have 200 at the most.
-const MAX_CONVERSATION: usize = 256;
+/// Bytes of the name of a conversation that is muted or shown: a channel name and its prefix.
+const MAX_CONVERSATION: usize = hubbub_shared::limits::MAX_ENCODED_CHANNEL_BYTES + 1;
 
 /// What a session leaves behind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Entry {
 
     /// The valid part of the entry: somebody may have edited the file.
     fn remembered(self) -> Remembered {
-        let channels = self.channels.iter().filter_map(|name| Pattern::parse(name).ok());
+        let channels = self.channels.iter().filter_map(|name| Pattern::parse(&respell(name)).ok());
         let people = self.people.into_iter().filter(|name| person(name).is_ok());
         Remembered {
             channels: channels.take(MAX_ENTRIES).collect(),
@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn what_newer_versions_write_is_skipped_and_wrong_names_are_left_out() {
-        let text = br##"{"version":2,"servers":[{"server":"a","colour":"red","channels":["#ops","a b",""],
+        let text = br##"{"version":2,"servers":[{"server":"a","colour":"red","channels":["#ops","a..b",""],
             "people":["bob","b b","eve@beta","@x"],"muted":["","x"]}]}"##;
         let entry = All::parse(text).unwrap().servers.remove(0);
         let got = entry.remembered();

@@ -101,7 +101,7 @@ impl App {
         let Some((word, rest)) = command_of(&line) else { return line };
         match (verb_of(&line), &self.here().kind) {
             (Some(Op::Unsubscribe), Kind::Channel(pattern)) if rest.is_empty() => {
-                format!("/{word} {pattern}")
+                format!("/{word} {}", hubbub_shared::encoding::text::quoted(pattern.as_str()))
             }
             (Some(Op::Msg), _) => {
                 let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));

@@ -1,0 +1,101 @@
+//! Channel names in Unicode, in every protocol.
+
+use crate::PORTS;
+use hubbub_tests::brokers::{Connect, Nats};
+use hubbub_tests::{Cluster, Encoding, Hub};
+use serde_json::json;
+
+#[test]
+fn a_name_is_shown_as_written_on_every_server() {
+    let (topic, channel) = ("z2m/Датчик в детской", "z2m.Датчик в детской");
+    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    cluster.wait_joined();
+    let hub = cluster.hub(1);
+    let (mut person, mut mqtt, mut nats) =
+        (hub.client(Encoding::Text), Connect::default().to(hub), Nats::to(hub, ""));
+    assert!(person
+        .ask(&format!("subscribe \"{channel}\" büro"))
+        .ok()
+        .ends_with(&format!("\"{channel}\" büro")));
+    mqtt.subscribe(topic, 0);
+    nats.say("SUB z2m.* 1");
+    let mut stream = hub.stream(&format!("/{}/json", channel.replace(' ', "%20")), &[]);
+    cluster.wait_joined();
+
+    Connect { id: "sensor", ..Connect::default() }.to(cluster.hub(0)).publish(topic, "21", false);
+    assert_eq!(person.line(), format!("[{channel}] sensor: 21"));
+    assert_eq!(mqtt.take(), format!("{topic} 21"));
+    assert_eq!(nats.lines(2), "MSG z2m.Датчик%20в%20детской 1 2|21");
+    while !stream.must_line().contains(&format!(r#""topic":"{channel}","message":"21""#)) {}
+    assert!(person.ask(&format!("history \"{channel}\" 1")).rows()[0].contains("21"));
+    assert_eq!(hub.client(Encoding::Json).ask("channels z2m.>").json()["channels"][0]["name"], channel);
+}
+
+#[test]
+fn the_longest_names_cross_servers_byte_for_byte() {
+    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    cluster.wait_joined();
+    let mut reader = Connect { id: "reader", ..Connect::default() }.to(cluster.hub(1));
+    reader.subscribe("a/#", 0);
+    cluster.wait_joined();
+
+    let mut writer = Connect { id: "writer", ..Connect::default() }.to(cluster.hub(0));
+    let (long, deep) = (format!("a/{}", "ü".repeat(511)), ["a"; 32].join("/"));
+    for topic in
+        [&long, &deep, &format!("a/{}", "v.".repeat(511)), "a/bu\u{308}ro", "a/b%C3%BCro", "a/ 50% /"]
+    {
+        assert_eq!(writer.publish(topic, "x", false), 0, "{topic}");
+        assert_eq!(reader.take(), format!("{topic} x"));
+    }
+    for topic in [long + "a", deep + "/a"] {
+        assert!(writer.publish(&topic, "x", false) >= 0x80, "{topic}");
+    }
+}
+
+#[test]
+fn no_second_spelling_bypasses_a_rule() {
+    let hub = Hub::with(PORTS);
+    let mut admin = hub.operator();
+    for line in ["allow everyone > read-write", "deny everyone home.büro", "deny everyone \"home.a b\""] {
+        admin.ask(line).ok();
+    }
+    admin.ask("subscribe home.büro \"home.a b\"").ok();
+
+    let mut eve = hub.client(Encoding::Json);
+    for (channel, code) in [
+        ("home.büro", "not-allowed"),
+        ("#home.büro", "not-allowed"),
+        ("home.b%C3%BCro", "bad-channel"),
+        ("home.b%c3%bcro", "bad-channel"),
+        ("home.bu\u{308}ro", "bad-channel"),
+        ("home.büro\u{200b}", "bad-channel"),
+        ("home.büro ", "bad-channel"),
+        ("home.a%20b", "bad-channel"),
+        ("home.a\u{a0}b", "bad-channel"),
+    ] {
+        assert_eq!(
+            eve.ask_object(json!({"op": "publish", "channel": channel, "data": 1})).code(),
+            code,
+            "{channel}"
+        );
+        assert_eq!(
+            eve.ask_object(json!({"op": "subscribe", "channels": [channel]})).code(),
+            code,
+            "{channel}"
+        );
+    }
+    eve.socket().send("{\"op\":\"publish\",\"channel\":\"home.b\\u00fcro\",\"data\":1}\n");
+    assert_eq!(eve.reply("a JSON escape").code(), "not-allowed");
+    for path in ["/home.b%C3%BCro", "/home.b%c3%bcro", "/home.büro", "/home.a%20b"] {
+        assert_eq!(hub.http(&format!("POST {path}"), &[], "x").code() / 100, 403, "{path}");
+    }
+    assert!(Nats::to(&hub, "").say("PUB home.a%20b 0|").contains("Permissions Violation"));
+
+    // In MQTT these are other topics, and stay so.
+    let mut mqtt = Connect::default().to(&hub);
+    assert_eq!(mqtt.publish("home/büro", "x", false), 0x87);
+    for topic in ["home/b%C3%BCro", "home/bu\u{308}ro", "home/a%20b"] {
+        assert!(mqtt.publish(topic, "x", false) < 0x80, "{topic}");
+    }
+    admin.nothing_more();
+}
