@@ -18,7 +18,7 @@ pub const POSTGRES_PEER: Peer = Peer {
 };
 
 pub const MQTT_PEER: Peer = Peer {
-    features: &[Feature::Relays, Feature::Stores, Feature::Sessions],
+    features: &[Feature::Relays, Feature::Binary, Feature::Stores, Feature::Sessions],
     ..peer("hubbub-mqtt", "hubbubd, MQTT", super::mosquitto::PEER.protocol)
 };
 pub const NATS_PEER: Peer = Peer {
@@ -26,7 +26,7 @@ pub const NATS_PEER: Peer = Peer {
         command.args(["--nats", &format!("127.0.0.1:{}", place.port)]);
         configure(command, &Place { port: 0, ..*place })
     },
-    features: &[Feature::Relays, Feature::Clusters],
+    features: &[Feature::Relays, Feature::Binary, Feature::Clusters],
     ..peer("hubbub-nats", "hubbubd, NATS", super::nats::PEER.protocol)
 };
 

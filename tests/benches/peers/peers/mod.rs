@@ -46,6 +46,8 @@ pub struct Peer {
 pub enum Feature {
     /// It passes messages on.
     Relays,
+    /// It does so with payloads that are not UTF-8.
+    Binary,
     /// Two of its servers do so as one.
     Clusters,
     /// It answers a publish when the message is stored.
@@ -160,7 +162,7 @@ pub trait Protocol {
     /// Bytes of the first unit of what is unread; `None` while it is not whole.
     fn unit(&self, unread: &[u8]) -> Option<usize>;
 
-    /// Publishes a payload of printable ASCII.
+    /// Publishes a payload of printable ASCII, or any bytes with [`Feature::Binary`].
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
     /// How messages of this size follow each other on a subscriber's connection.

@@ -14,7 +14,7 @@ pub const PEER: Peer = Peer {
     install: "apt install mosquitto",
     version: &["-h"],
     configure,
-    features: &[Feature::Relays, Feature::Sessions],
+    features: &[Feature::Relays, Feature::Binary, Feature::Sessions],
     since: [0, 0],
     protocol: &Mqtt,
 };

@@ -16,7 +16,7 @@ pub const PEER: Peer = Peer {
     install: "apt install nats-server",
     version: &["--version"],
     configure,
-    features: &[Feature::Relays, Feature::Clusters],
+    features: &[Feature::Relays, Feature::Binary, Feature::Clusters],
     since: [0, 0],
     protocol: &Nats,
 };

@@ -97,6 +97,8 @@ pub struct Stream {
     pub payload: usize,
     /// Wildcards that other clients subscribe to, and that match nothing.
     pub wildcards: usize,
+    /// Whether the payload is not UTF-8.
+    pub is_binary: bool,
 }
 
 /// What a work found for one row.
@@ -122,7 +124,7 @@ const fn stream(
     subscribers: usize,
     payload: usize,
 ) -> Work {
-    let stream = Stream { publishers, channels, subscribers, payload, wildcards: 0 };
+    let stream = Stream { publishers, channels, subscribers, payload, wildcards: 0, is_binary: false };
     Work { key, kind: Kind::Stream(stream), rows, slow: false, needs: Feature::Relays }
 }
 
@@ -131,6 +133,12 @@ const fn beside_wildcards(work: Work, wildcards: usize) -> Work {
         Kind::Stream(stream) => Work { kind: Kind::Stream(Stream { wildcards, ..stream }), ..work },
         _ => work,
     }
+}
+
+/// Returns a stream of binary payloads from one publisher on one channel.
+const fn binary(key: &'static str, rows: &'static [Row], subscribers: usize, payload: usize) -> Work {
+    let stream = Stream { publishers: 1, channels: 1, subscribers, payload, wildcards: 0, is_binary: true };
+    Work { key, kind: Kind::Stream(stream), rows, slow: false, needs: Feature::Binary }
 }
 
 /// The same over two servers: publishers and callers are on one, subscribers and services on the other.
@@ -199,6 +207,15 @@ pub const WORKS: &[Work] = &[
         1,
         100,
         64 << 10,
+    ),
+    binary("binary-one", rows!["binary-one" "1 → 1, binary" Rate "message"], 1, PAYLOAD),
+    binary("binary-4k", rows!["binary-4k" "1 → 1, 4 KiB, binary" Rate "message"], 1, 4 << 10),
+    binary("binary-256k", rows!["binary-256k" "1 → 1, 256 KiB, binary" Rate "message"], 1, 256 << 10),
+    binary(
+        "binary-fan-100",
+        rows!["binary-fan-100" "fan-out 1 → 100, 4 KiB, binary" Rate "delivery"],
+        100,
+        4 << 10,
     ),
     Work {
         key: "latency",

@@ -105,7 +105,10 @@ impl Bench<'_> {
             protocol.subscribe_wild(n * SUBSCRIPTIONS..(n + 1) * SUBSCRIPTIONS, out);
         })?;
         self.meet(false)?;
-        let filler = filler(work.payload);
+        let mut filler = filler(work.payload);
+        if work.is_binary {
+            filler.iter_mut().for_each(|byte| *byte |= 0x80);
+        }
         let script =
             |n| Script::new(protocol, n, &filler, (0..work.channels).map(|k| channel(work.target(k).0)));
         let framing = protocol.framing(&channel(0), work.payload);
