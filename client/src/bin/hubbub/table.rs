@@ -3,6 +3,7 @@
 
 use crate::style::Style;
 use hubbub_shared::encoding::escape::shown;
+use unicode_width::UnicodeWidthStr;
 
 /// On which side a column's cells are flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl Table {
         }
         let widths: Vec<usize> = (0..self.columns.len())
             .map(|at| {
-                let cells = self.rows.iter().map(|row| row[at].chars().count());
+                let cells = self.rows.iter().map(|row| row[at].width());
                 cells.max().unwrap_or(0).max(self.columns[at].0.len())
             })
             .collect();
@@ -55,9 +56,10 @@ impl Table {
     fn line(&self, cells: &[String], widths: &[usize]) -> String {
         let mut line = String::new();
         for ((cell, width), (_, side)) in cells.iter().zip(widths).zip(self.columns) {
+            let padding = " ".repeat(width - cell.width());
             match side {
-                Side::Left => line.push_str(&format!("{cell:<width$}  ")),
-                Side::Right => line.push_str(&format!("{cell:>width$}  ")),
+                Side::Left => line.extend([cell, &padding, "  "]),
+                Side::Right => line.extend([&padding, cell, "  "]),
             }
         }
         line.truncate(line.trim_end().len());
@@ -90,6 +92,13 @@ pub fn lasted(seconds: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let mut table = Table::new(&[("NAME", Side::Left), ("N", Side::Right)]);
+        table.row(["运维.告警".into(), "1".into()]);
+        assert_eq!(table.render(Style::PLAIN), "NAME       N\n运维.告警  1\n");
+    }
 
     #[test]
     fn columns_are_aligned_and_cells_escaped() {
