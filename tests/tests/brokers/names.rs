@@ -1,8 +1,8 @@
 //! Channel names in Unicode, in every protocol.
 
 use crate::PORTS;
-use hubbub_tests::brokers::{Connect, Nats};
-use hubbub_tests::{Cluster, Encoding, Hub};
+use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
+use hubbub_tests::{Cluster, Encoding, Hub, Socket};
 use serde_json::json;
 
 #[test]
@@ -50,6 +50,17 @@ fn the_longest_names_cross_servers_byte_for_byte() {
     for topic in [long + "a", deep + "/a"] {
         assert!(writer.publish(&topic, "x", false) >= 0x80, "{topic}");
     }
+}
+
+#[test]
+fn a_topic_that_is_too_long_is_not_acknowledged_in_mqtt_3() {
+    let hub = Hub::with(PORTS);
+    let mut socket = Socket::connect(hub.port("mqtt"));
+    socket.send(packet(0x10, &[&text("MQTT"), b"\x04\x02\0\0", &text("sensor")]));
+    let mut sensor = Mqtt { socket, was_there: false, code: 0 };
+    sensor.expect(0x20);
+    sensor.socket.send(packet(0x32, &[&text(&"a".repeat(1025)), b"\0\x01x"]));
+    assert_eq!(sensor.socket.line(), None);
 }
 
 #[test]

@@ -168,10 +168,9 @@ impl Connection {
                     let code = if is_unheard { NO_SUBSCRIBERS } else { SUCCESS };
                     Answer::Accepted(kind, packet, code, receipt.clone())
                 }
-                // Older versions cannot say no. Their clients send again after a reconnect, if that can help.
-                Err(refusal)
-                    if !self.wire.is_v5 && !matches!(refusal.code, Code::NotAllowed | Code::BadChannel) =>
-                {
+                // Before MQTT 5, an acknowledgement cannot report a failure. Only an unauthorized message may be
+                // acknowledged and dropped (MQTT 3.1.1, section 3.3.5).
+                Err(refusal) if !self.wire.is_v5 && refusal.code != Code::NotAllowed => {
                     return Err(refusal.clone().into())
                 }
                 Err(refusal) => Answer::Ack(kind, packet, reason_of(refusal.code)),
