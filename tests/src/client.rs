@@ -112,6 +112,18 @@ impl Client {
         }
     }
 
+    /// The next message of a JSON or frame client. Skips notices, whose number and position depend on timing
+    /// once a server has been paused, killed, or slow to link.
+    pub fn message(&mut self) -> Event {
+        loop {
+            let event = self.event();
+            if event.get("event") != "notice" {
+                assert!(event.is_message(), "expected a message, and got {event:?}");
+                return event;
+            }
+        }
+    }
+
     /// The line of the next event.
     pub fn line(&mut self) -> String {
         self.event().line
@@ -169,6 +181,11 @@ impl Client {
 }
 
 impl Event {
+    /// Whether it is a message. Always false for a text client.
+    pub fn is_message(&self) -> bool {
+        self.json["event"] == "message"
+    }
+
     /// A member of the object.
     pub fn get(&self, key: &str) -> &Value {
         self.json.get(key).unwrap_or_else(|| panic!("no {key} in {}", self.json))

@@ -28,11 +28,6 @@ fn create_empty_group(hub: &Hub) {
     wait::until("the member to leave", || (hub.stat("subscriptions") == 0).then_some(()));
 }
 
-/// The next job. Notices are left out.
-fn next(client: &mut Client) -> Event {
-    std::iter::repeat_with(|| client.event()).find(|event| event.json["event"] == "message").unwrap()
-}
-
 fn ack(client: &mut Client, job: &Event) {
     client.ask(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
 }
@@ -44,7 +39,7 @@ fn data(job: &Event) -> String {
 /// Does all jobs that are not done, each once.
 fn do_rest(client: &mut Client, done: &mut BTreeSet<String>) {
     while done.len() < JOBS {
-        let job = next(client);
+        let job = client.message();
         ack(client, &job);
         assert!(done.insert(data(&job)), "done twice: {job:?}");
     }
@@ -76,16 +71,16 @@ fn a_member_dies(servers: usize) {
     let wanted = publish(cluster.hubs());
     let mut done = BTreeSet::new();
     for _ in 0..3 {
-        let job = next(&mut first);
+        let job = first.message();
         ack(&mut first, &job);
         done.insert(data(&job));
     }
     // It has one more, and dies.
-    let left = data(&next(&mut first));
+    let left = data(&first.message());
     drop(first);
     let mut attempts = 0;
     while done.len() < JOBS {
-        let job = next(&mut second);
+        let job = second.message();
         if data(&job) == left {
             attempts = job.get("attempt").as_u64().unwrap();
         }
@@ -165,7 +160,7 @@ fn a_group_that_is_away_misses_nothing_even_if_the_server_is_killed(disk: &Disk)
     let mut bob = member(&second);
     let mut done = BTreeSet::new();
     while done.len() < JOBS / 2 {
-        let job = next(&mut bob);
+        let job = bob.message();
         ack(&mut bob, &job);
         done.insert(data(&job));
     }
@@ -205,7 +200,7 @@ fn jobs_of_a_killed_server_are_done_when_it_is_back() {
     let mut bob = member(cluster.hub(1));
     let held = {
         cluster.client(0, Encoding::Json).ask("publish jobs job-0").ok();
-        next(&mut bob)
+        bob.message()
     };
     let wanted = publish(cluster.hubs());
     cluster.terminate(0);
@@ -214,7 +209,7 @@ fn jobs_of_a_killed_server_are_done_when_it_is_back() {
     // The lease belongs to the member's server, so the restart has not ended it.
     ack(&mut bob, &held);
     while done.len() < JOBS {
-        let job = next(&mut bob);
+        let job = bob.message();
         ack(&mut bob, &job);
         done.insert(data(&job));
     }
@@ -229,7 +224,7 @@ fn only_the_leases_of_a_killed_server_expire() {
         let mut client = cluster.client(at, Encoding::Json);
         client.ask("subscribe jobs group=workers ack=on wait=1d").ok();
         publisher.ask(&format!("publish jobs {data}")).ok();
-        let job = next(&mut client);
+        let job = client.message();
         (client, job)
     };
     let ((mut survivor, slow), _victim) = (holder(1, "slow"), holder(0, "stranded"));
@@ -238,7 +233,7 @@ fn only_the_leases_of_a_killed_server_expire() {
     cluster.kill(0);
 
     // The older lease would have expired first.
-    let job = next(&mut bob);
+    let job = bob.message();
     assert_eq!((data(&job).as_str(), job.get("attempt").as_u64()), ("stranded", Some(2)));
     ack(&mut survivor, &slow);
 }
@@ -269,7 +264,7 @@ fn large_jobs_do_not_close_the_member_that_reads_them() {
     let mut bob = hub.client(Encoding::Json);
     bob.ask("subscribe jobs group=workers ack=on in_flight=20").ok();
     for _ in 0..LARGE {
-        let job = next(&mut bob);
+        let job = bob.message();
         assert_eq!((job.get("attempt").as_u64(), data(&job).len()), (Some(1), text.len()));
         ack(&mut bob, &job);
     }
@@ -292,6 +287,6 @@ fn the_first_jobs_of_many_groups_do_not_overflow_a_worker() {
     worker.ask(&subscribe).ok();
     // No group waits for the acknowledgement of another one's job.
     let received: BTreeSet<_> =
-        channels.iter().map(|_| next(&mut worker).get("channel").as_str().unwrap().to_owned()).collect();
+        channels.iter().map(|_| worker.message().get("channel").as_str().unwrap().to_owned()).collect();
     assert_eq!(received, BTreeSet::from_iter(channels));
 }

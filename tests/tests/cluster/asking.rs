@@ -1,6 +1,6 @@
 //! What clients ask: lists, people and channels are the same from every server.
 
-use crate::{message, wait_known};
+use crate::wait_known;
 use hubbub_shared::limits::MAX_JSON_DEPTH;
 use hubbub_tests::cluster::{missing, NAMES};
 use hubbub_tests::{in_every_encoding, wait, Client, Cluster, Encoding};
@@ -266,7 +266,7 @@ fn commands_of_one_write_are_answered_in_order_and_completely() {
         assert_eq!((ends[4], ends[5]), ("ok pong", "ok published ops to 4"), "{lines:#?}");
         assert!(rows[..2] == [3, 3] && rows[2] > 5 && rows[3..] == [0, 0, 0, 1, 0], "{rows:?} {lines:#?}");
         for person in &mut people {
-            assert_eq!(message(person).get("data"), "hi");
+            assert_eq!(person.message().get("data"), "hi");
         }
     }
 }

@@ -34,7 +34,7 @@ fn who_moves_from_server_to_server_misses_nothing() {
     let stop = AtomicBool::new(false);
     let (mut seen, mut last) = (BTreeMap::<String, Value>::new(), json!("1h"));
     let mut take = |client: &mut Client, last: &mut Value| {
-        for event in client.events_so_far().into_iter().filter(crate::is_message) {
+        for event in client.events_so_far().into_iter().filter(hubbub_tests::Event::is_message) {
             let id = event.get("id").as_str().unwrap().to_owned();
             seen.insert(id.clone(), event.get("data").clone());
             if last.as_str() == Some("1h") || last.as_str() < Some(&id) {

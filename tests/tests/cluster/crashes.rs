@@ -1,7 +1,7 @@
 //! Servers that are killed, and servers that hang: what the others and the clients make of it.
 
 use crate::library::member;
-use crate::{is_message, message, took, wait_known, Heard};
+use crate::{took, wait_known, Heard};
 use hubbub_client::Delivery;
 use hubbub_tests::cluster::{missing, view, NAMES};
 use hubbub_tests::{wait, Client, Cluster, Encoding, Program};
@@ -27,7 +27,7 @@ fn told_lost(watcher: &mut Client, server: &str, clients: &[&str]) {
     let mut left: BTreeSet<&str> = clients.iter().copied().collect();
     let mut is_down = false;
     while !is_down || !left.is_empty() {
-        let event = message(watcher);
+        let event = watcher.message();
         let data = event.get("data");
         match event.get("channel").as_str().unwrap() {
             "$sys.server.down" => {
@@ -109,11 +109,13 @@ fn a_killed_server_is_missed_once_and_its_clients_are_back_elsewhere() {
         took("the restarted server belongs to the hub after", cluster.wait_joined_within(wait::PATIENCE));
         for watcher in &mut watchers {
             let events = watcher.events_so_far();
-            let servers: Vec<_> =
-                events.iter().filter(|e| is_message(e) && e.get("channel") != "$sys.client.closed").collect();
+            let servers: Vec<_> = events
+                .iter()
+                .filter(|e| e.is_message() && e.get("channel") != "$sys.client.closed")
+                .collect();
             assert_eq!(servers.len(), 1, "{servers:?}");
             assert_eq!(servers[0].get("channel"), "$sys.server.joined");
-            let lost = events.iter().filter(|e| is_message(e) && e.get("data")["reason"] == "server-lost");
+            let lost = events.iter().filter(|e| e.is_message() && e.get("data")["reason"] == "server-lost");
             assert_eq!(lost.count(), 0);
         }
         let mut ann = cluster.named(0, Encoding::Text, "ann");
@@ -157,7 +159,7 @@ fn a_server_hangs(time: Duration, is_lost: bool) {
         let (ann, rest) = clients.split_at_mut(1);
         ann[0].ask(&format!("publish room {n}")).ok();
         loop {
-            let event = message(&mut rest[0]);
+            let event = rest[0].message();
             heard[1].note(&event);
             if *event.get("data") == json!(n.to_string()) {
                 break;
@@ -180,7 +182,7 @@ fn a_server_hangs(time: Duration, is_lost: bool) {
     for (client, heard) in clients.iter_mut().zip(&mut heard) {
         let mut last = 0;
         while last < 3 {
-            let event = message(client);
+            let event = client.message();
             heard.note(&event);
             last += usize::from(event.get("data").as_str().unwrap().starts_with("last-of"));
         }
@@ -201,7 +203,7 @@ fn a_server_hangs(time: Duration, is_lost: bool) {
         true => assert_eq!(told, ["$sys.server.down gamma", "$sys.server.joined gamma"]),
     }
     let mut of_carl = census.events_so_far();
-    of_carl.retain(|event| is_message(event) && event.get("data")["name"] == "carl");
+    of_carl.retain(|event| event.is_message() && event.get("data")["name"] == "carl");
     let of_carl: Vec<_> = of_carl.iter().map(|e| (e.get("channel"), &e.get("data")["reason"])).collect();
     match is_lost {
         false => assert!(of_carl.is_empty(), "{of_carl:?}"),

@@ -1,6 +1,6 @@
 //! How servers find each other, and whom they keep apart from.
 
-use crate::{message, told, took};
+use crate::{told, took};
 use hubbub_tests::cluster::{view, wait_one_hub, NAMES};
 use hubbub_tests::wait::PATIENCE;
 use hubbub_tests::{hub, port, Cluster, Encoding, Nobody};
@@ -56,7 +56,7 @@ fn a_server_that_comes_later_is_told_to_those_who_watch() {
     }
     cluster.terminate(2);
     for watcher in &mut watchers {
-        assert_eq!(message(watcher).get("channel"), "$sys.server.left");
+        assert_eq!(watcher.message().get("channel"), "$sys.server.left");
         watcher.nothing_more();
     }
 }

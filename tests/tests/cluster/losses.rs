@@ -1,6 +1,5 @@
 //! What subscribers miss, and how they learn of it.
 
-use crate::message;
 use hubbub_tests::{port, wait, Client, Cluster, Encoding, Socket};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -56,12 +55,12 @@ fn a_server_that_starts_without_reaching_another_one_declares_what_is_missing() 
     let mut new = cluster.client(2, Encoding::Json);
     new.ask("subscribe room").ok();
     new.ask("publish room unheard").ok();
-    assert_eq!(message(&mut new).get("data"), "unheard");
+    assert_eq!(new.message().get("data"), "unheard");
     cluster.cont(1);
     told_of_gap(&mut old, "gamma", "it was out of reach");
     told_of_gap(&mut new, "beta", "it was out of reach");
     new.ask("publish room heard").ok();
-    assert_eq!(message(&mut old).get("data"), "heard");
+    assert_eq!(old.message().get("data"), "heard");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Servers that run and cannot reach each other: in network namespaces, with rules that drop packets.
 
 use crate::namespaces::Network;
-use crate::{message, told, took, Heard};
+use crate::{told, took, Heard};
 use hubbub_tests::cluster::{view, wait_one_hub, NAMES};
 use hubbub_tests::{wait, Client, Encoding, Hub};
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ impl People {
         self.clients[from].ask(&format!("publish room {what}")).ok();
         for at in heard_by {
             loop {
-                let event = message(&mut self.clients[*at]);
+                let event = self.clients[*at].message();
                 self.heard[*at].note(&event);
                 if event.get("data") == what {
                     break;

@@ -1,6 +1,5 @@
 //! Publishers that go on while their servers restart: everything arrives once, and in order.
 
-use crate::message;
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{wait, Cluster, Encoding, Program};
 use serde_json::{json, Value};
@@ -35,7 +34,7 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
         });
         scope.spawn(|| {
             for next in 1.. {
-                let data = message(&mut reader).get("data").clone();
+                let data = reader.message().get("data").clone();
                 if data == "end" {
                     break;
                 }
@@ -89,13 +88,13 @@ fn a_message_repeated_at_another_server_is_known_there() {
         }
     }
     for n in 1..=4 {
-        assert_eq!(message(&mut reader).get("data"), n);
+        assert_eq!(reader.message().get("data"), n);
     }
     // Even if nobody asks, a server never gives its subscribers the same message twice.
     second.ask_object(publish(5, false)).ok();
     first.ask_object(publish(5, false)).ok();
     first.ask_object(publish(6, false)).ok();
-    assert_eq!((message(&mut reader).get("data"), message(&mut reader).get("data")), (&json!(5), &json!(6)));
+    assert_eq!((reader.message().get("data"), reader.message().get("data")), (&json!(5), &json!(6)));
 }
 
 #[test]
@@ -105,12 +104,12 @@ fn a_killed_server_has_told_the_others_what_it_took() {
     reader.ask("subscribe ops").ok();
     let mut publish = json!({"op": "publish", "channel": "ops", "data": 1, "once": "k"});
     let before = cluster.client(0, Encoding::Json).ask_object(publish.clone()).json().clone();
-    assert_eq!(message(&mut reader).get("data"), 1);
+    assert_eq!(reader.message().get("data"), 1);
     cluster.kill(0);
     publish["repeat"] = json!(true);
     let answer = cluster.client(1, Encoding::Json).ask_object(publish);
     assert_eq!((&answer.json()["origin"], &answer.json()["seq"]), (&before["origin"], &before["seq"]));
-    let more = reader.events_so_far().into_iter().filter(crate::is_message).count();
+    let more = reader.events_so_far().into_iter().filter(hubbub_tests::Event::is_message).count();
     assert_eq!(more, 0);
 }
 

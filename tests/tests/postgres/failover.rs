@@ -62,7 +62,7 @@ fn fail_over(after_messages: u64, is_replica_late: bool) {
         let mut bob = cluster.client(0, Encoding::Text);
         assert!(bob.ask("publish logs.shop now?").refusal().1.contains("accepts no writes right now"));
         bob.ask("publish chat still here").ok();
-        assert_eq!(eve.event().get("data"), "still here");
+        assert_eq!(eve.message().get("data"), "still here");
 
         replica.promote();
         cluster.hubs().iter().for_each(|hub| drop(promises(hub, "one-machine")));

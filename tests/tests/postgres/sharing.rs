@@ -43,7 +43,7 @@ fn another_server_publishes_what_is_due_on_one_that_is_gone() {
     let second = fresh(&url, "beta");
     let mut eve = subscriber(&second, "ops since=1h");
     eve.set_patience(2 * wait::PATIENCE);
-    assert_eq!(eve.event().line, "[ops] bob: standup");
+    assert_eq!(eve.message().line, "[ops] bob: standup");
     assert_eq!(fresh(&url, "alpha").client(Encoding::Json).ask("schedules").rows().len(), 0);
 }
 
@@ -55,7 +55,7 @@ fn another_server_has_the_jobs_of_a_lost_one() {
     drop(subscriber(&first, group));
     insist(&mut first.client(Encoding::Json), "resize");
     first.kill();
-    assert_eq!(subscriber(&fresh(&url, "beta"), group).event().get("data"), "resize");
+    assert_eq!(subscriber(&fresh(&url, "beta"), group).message().get("data"), "resize");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_server_that_was_away_delivers_a_new_channel_from_its_first_message() {
         "SELECT 1 FROM hubbub.history WHERE message = 'first' AND time < now() - interval '6s'",
     );
     beta.process().signal(rustix::process::Signal::CONT);
-    assert_eq!(reader.event().get("data"), "first");
+    assert_eq!(reader.message().get("data"), "first");
 }
 
 #[test]
@@ -111,10 +111,10 @@ fn channels_that_leave_the_memory_do_not_repeat_their_messages() {
         (fresh(&url, "alpha"), on(&url, hub::builder().name("beta")).args(["--max-channels", "20"]).start());
     let (mut writer, mut reader) = (alpha.client(Encoding::Json), subscriber(&beta, "logs.>"));
     (0..40).for_each(|n| drop(writer.ask(&format!("publish logs.{n} x"))));
-    let heard: std::collections::BTreeSet<String> = (0..40).map(|_| reader.event().line).collect();
+    let heard: std::collections::BTreeSet<String> = (0..40).map(|_| reader.message().line).collect();
     assert_eq!(heard.len(), 40);
     insist(&mut writer, "last");
-    assert_eq!(reader.event().get("data"), "last");
+    assert_eq!(reader.message().get("data"), "last");
 }
 
 #[test]

@@ -141,9 +141,7 @@ fn a_hub_that_hangs_in_a_transaction_lets_go_of_its_channel() {
     let mut eve = subscriber(&other, "orders");
     server.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
     assert_eq!(insist(&mut other.client(Encoding::Json), "second"), 2);
-    // The notice that the other server is down may come first.
-    let message = std::iter::repeat_with(|| eve.event()).find(|event| event.get("event") != "notice");
-    assert_eq!(message.unwrap().get("data"), "paid");
+    assert_eq!(eve.message().get("data"), "paid");
 }
 
 #[test]
