@@ -28,7 +28,7 @@ fn the_first_account_closes_every_protocol_on_loopback() {
 
 #[test]
 fn every_server_of_a_cluster_closes() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::joined(2);
     let token = account(&mut with_admin(cluster.hub(0)), "bob", "read=status");
     assert_eq!(login(cluster.hub(1), &token).ask("subscribe ops").code(), "not-allowed");
     assert_eq!(cluster.client(1, Encoding::Json).ask("subscribe ops").code(), "not-allowed");

@@ -20,7 +20,7 @@ fn revocation_ends_connections_tokens_schedules_sessions_and_wills_on_another_se
     for revocation in
         ["account delete eve", "ban eve", "account change eve other-password", "token delete TOKEN"]
     {
-        let mut cluster = Cluster::start(2);
+        let mut cluster = Cluster::joined(2);
         let mut operator = with_admin(cluster.hub(0));
         account(&mut operator, "eve", "read-write=>");
         let stolen = session(cluster.hub(0), "eve");

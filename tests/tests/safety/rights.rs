@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[test]
 fn cancelling_needs_write_access_and_ownership_on_every_server() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::joined(2);
     let mut operator = with_admin(cluster.hub(0));
     operator.ask("allow everyone status read").ok();
     let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "write=status"));
@@ -30,7 +30,7 @@ fn cancelling_needs_write_access_and_ownership_on_every_server() {
 #[test]
 fn a_reader_cannot_take_the_jobs_of_another_account() {
     const JOIN: &str = "subscribe jobs group=workers ack=on";
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::joined(2);
     let mut operator = with_admin(cluster.hub(0));
     operator.ask("allow everyone jobs read").ok();
     login(cluster.hub(0), &account(&mut operator, "worker", "read-write=jobs")).ask(JOIN).ok();
@@ -38,6 +38,7 @@ fn a_reader_cannot_take_the_jobs_of_another_account() {
     let eve = account(&mut operator, "eve", "read=jobs");
     cluster.terminate(0);
     cluster.restart(0);
+    cluster.wait_joined();
 
     for hub in cluster.hubs() {
         assert_eq!(login(hub, &eve).ask(JOIN).code(), "not-allowed");
@@ -93,7 +94,7 @@ fn a_reader_cannot_store_messages_in_inboxes() {
 
 #[test]
 fn a_writer_cannot_erase_history_through_any_server() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::joined(2);
     let mut operator = with_admin(cluster.hub(0));
     let eve = account(&mut operator, "eve", "read-write=>,write=dropbox");
     for (hub, channel) in cluster.hubs().iter().zip(["near", "far"]) {
@@ -119,7 +120,7 @@ fn a_writer_cannot_erase_history_through_any_server() {
 
 #[test]
 fn direct_messages_bypass_narrow_tokens_on_every_server() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::joined(2);
     let mut operator = with_admin(cluster.hub(0));
     for (hub, name) in cluster.hubs().iter().zip(["bob", "carol"]) {
         let full = account(&mut operator, name, "read-write=>");
