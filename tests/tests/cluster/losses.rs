@@ -70,8 +70,8 @@ fn a_subscription_that_a_silent_server_did_not_confirm_is_told_of_the_gap() {
     cluster.wait_joined();
     let mut client = cluster.client(0, Encoding::Json);
     cluster.stop(1);
-    // Longer than the pause between heartbeats, and not so long that the link is replaced.
-    std::thread::sleep(Duration::from_millis(2_700));
+    // Longer than the pause between heartbeats, and far from the 5 s after which the link is replaced.
+    std::thread::sleep(Duration::from_millis(1_200));
     let asked = Instant::now();
     client.ask("subscribe room").ok();
     assert!(asked.elapsed() >= Duration::from_millis(700), "it waits: {:?}", asked.elapsed());
