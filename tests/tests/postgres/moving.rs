@@ -103,6 +103,24 @@ fn a_hub_moves_to_postgres_and_back_with_all_that_it_has() {
 }
 
 #[test]
+fn a_migration_waits_for_the_session_of_the_process_before_it() {
+    let Some(server) = postgres::shared() else { return };
+    let (url, folder) = (server.database(), tempfile::tempdir().unwrap());
+    let path = folder.path().to_str().unwrap();
+    let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
+    assert!(migrate().failed(2).contains("is this the right database?"));
+
+    // This session ends only when another one waits for it.
+    let linger = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
+        LOOP PERFORM pg_sleep(0.01); END LOOP; END $$";
+    let mut psql = server.psql(&url);
+    psql.args(["-c", "SELECT pg_advisory_lock(7411, number), 'locked' FROM hubbub.server", "-c", linger]);
+    let mut session = Program::start(psql);
+    session.must_line();
+    assert!(migrate().failed(2).contains("is this the right database?"));
+}
+
+#[test]
 fn all_servers_of_a_machine_follow_the_move_back() {
     let Some(server) = postgres::shared() else { return };
     let (url, home) = (server.database(), tempfile::tempdir().unwrap());
@@ -127,9 +145,7 @@ fn all_servers_of_a_machine_follow_the_move_back() {
     hubs.into_iter().for_each(stop);
 
     // Neither replaces the file with the stale database.
-    server.wait_for(&url, ALL_DISCONNECTED);
     assert!(migrate(None).failed(2).contains("may be newer"));
-    server.wait_for(&url, ALL_DISCONNECTED);
     assert!(migrate(Some(&elsewhere)).ok().contains("copied nothing"));
     assert_eq!(history(&explicit().start(), "logs.shop"), ["there", "back"]);
 }

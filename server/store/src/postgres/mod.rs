@@ -65,6 +65,7 @@ impl Postgres {
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number) ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
         connection.execute(insert, &[&name])?;
+        await_last_session(&mut connection, name)?;
         // A server that is merely reconnecting registers again.
         let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
             ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
@@ -115,6 +116,14 @@ impl Postgres {
         self.pid = claim(&mut connection, self.server)?.ok_or_else(|| Error::new(Kind::Away, message))?;
         Ok(connection)
     }
+}
+
+/// Waits, up to `lock_timeout`, until no session has the number of this server. A session outlives its process for a moment.
+fn await_last_session(connection: &mut Connection, name: &str) -> Result<(), Error> {
+    let server: i32 = connection.one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?.get(0);
+    connection.script(&format!(
+        "DO $$ BEGIN PERFORM pg_advisory_xact_lock(7411, {server}); EXCEPTION WHEN lock_not_available THEN NULL; END $$"
+    ))
 }
 
 /// Shows others that a server lives, as long as the connection does. Returns the connection's process, unless another
