@@ -78,7 +78,12 @@ def publish(headers=None, query=None, body="hi", method="POST", path="", fields=
 
     def run(server, topic):
         target, content = (f"/{topic}{path}", body) if fields is None else ("/", {"topic": topic, **fields})
-        response = ask(server, method, f"{target}?{urlencode(query or {})}", headers, content)
+        while True:
+            start = time.monotonic()
+            response = ask(server, method, f"{target}?{urlencode(query or {})}", headers, content)
+            # ntfy gives a template 100 ms of wall-clock time, so its slow refusal says nothing about the template.
+            if server != NTFY or response[0].get("code") != 40045 or time.monotonic() - start < 0.1:
+                break
         return response if "code" in response[0] else response + poll(server, topic, 1, "sched=1")
 
     check((method, path, headers, query, fields or body), run, differs)
