@@ -139,6 +139,10 @@ impl Context {
             if let Ok((status, due)) = poll.await {
                 if cache.version() != Some(status.version) {
                     let _ = self.reload().await;
+                    // The backfill of a new group reads only the database.
+                    if status.needs_maintenance {
+                        store.flush().await;
+                    }
                 }
                 for hint in due.into_iter().map(Hint::Queue) {
                     hints.notify_local(&hint);

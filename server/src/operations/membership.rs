@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 /// The time after which every server that reaches the database has loaded a new group.
 const PROPAGATION: Duration = POLL_INTERVAL.saturating_mul(2);
-/// The time after which all servers have written a non-durable message to the database. They save five times a second.
-const WRITE_BEHIND: Duration = Duration::from_secs(1);
+/// The time that other servers get to load a new group, and to flush their non-durable messages for its backfill.
+const BACKFILL_DELAY: Duration = Duration::from_secs(1);
 /// How often the groups are written before a command gives up. Each repetition needs a concurrent change.
 const MAX_TRIES: usize = 3;
 
@@ -147,7 +147,8 @@ impl Request {
         engine.hints.announce(Hint::Groups);
 
         if !backfills.is_empty() {
-            rt::sleep(WRITE_BEHIND).await;
+            rt::sleep(BACKFILL_DELAY).await;
+            engine.store.flush().await;
         }
         for backfill in backfills {
             // After an error, the maintenance task of any server resumes it.
@@ -197,7 +198,7 @@ impl Request {
             let row = groups::create(sql, name, pattern.as_str(), owner, MessageId::place_at(now_ms))?;
             if let Some(since_ms) = self.since_ms {
                 // The range includes the time that the other servers need to load the group.
-                let until = MessageId::place_at(now_ms + WRITE_BEHIND.as_millis() as i64);
+                let until = MessageId::place_at(now_ms + BACKFILL_DELAY.as_millis() as i64);
                 backfills.push(groups::add_backfill(
                     sql,
                     &row,

@@ -17,6 +17,8 @@ pub use saver::as_stored;
 
 use crate::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Turn};
+use futures::channel::oneshot;
+use futures::FutureExt;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{memory, Accepted, Batch, CommitReceipt, Hub, Restored};
 use hubbub_shared::refusal::Refusal;
@@ -25,6 +27,7 @@ use hubbub_store::repository::{channels, history};
 use hubbub_store::{Adds, Database, Durability, Error, Kind, Promise, Reader, Transaction};
 use parking_lot::{Condvar, Mutex};
 use saver::{NextSave, Saver};
+use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
@@ -155,6 +158,8 @@ struct Queue {
     has_changes: bool,
     /// Whether a command has made messages obsolete.
     wants_clean: bool,
+    /// The pending calls of [`Store::flush`].
+    flushes: Vec<oneshot::Sender<()>>,
     is_closing: bool,
 }
 
@@ -226,6 +231,14 @@ impl Store {
     pub fn clean_soon(&self) {
         self.shared.queue.lock().wants_clean = true;
         self.shared.more.notify_one();
+    }
+
+    /// Saves the buffered messages of non-durable channels now. Some remain if the database fails, or during a flood.
+    pub fn flush(&self) -> impl Future<Output = ()> + Send + 'static {
+        let (sender, receiver) = oneshot::channel();
+        self.shared.queue.lock().flushes.push(sender);
+        self.shared.more.notify_one();
+        receiver.map(drop)
     }
 
     /// Returns [`Hub::may_expire`] for the current time.
@@ -325,6 +338,13 @@ impl Writer {
                 // Publishers cannot retry meanwhile, so their idempotency keys must not expire.
                 self.saver.next_clean = self.saver.next_clean.max(Instant::now() + AGAIN);
             }
+            let flushes = std::mem::take(&mut self.shared.queue.lock().flushes);
+            if !flushes.is_empty() {
+                self.saver.flush();
+            }
+            for flush in flushes {
+                let _ = flush.send(());
+            }
             if next.at <= Instant::now() {
                 next = self.saver.save();
             }
@@ -351,7 +371,7 @@ impl Writer {
                 next.at = Instant::now();
                 self.saver.next_clean = next.at;
             }
-            if !queue.jobs.is_empty() || queue.is_closing {
+            if !queue.jobs.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
                 break;
             }
             if self.shared.more.wait_until(&mut queue, next.at).timed_out() {

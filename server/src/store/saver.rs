@@ -22,6 +22,8 @@ const BURST_EVERY: Duration = Duration::from_millis(200);
 const MAX_STAGED: usize = 256;
 /// How long it saves without a pause.
 const AT_A_TIME: Duration = Duration::from_millis(20);
+/// How long a flush may hold up other writes. A guess.
+const MAX_FLUSH: Duration = Duration::from_millis(200);
 /// How many times as long the pause is, by the messages per second that are published. A quiet server catches up quickly, a busy
 /// one gives a twentieth of a core, and a hundredth in a flood, most of which would be trimmed soon anyway.
 const PAUSES: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
@@ -127,6 +129,12 @@ impl Saver {
                 now + pause.max(BURST_EVERY).max((self.paced_until - now).saturating_sub(EVERY * (BURST - 1)))
             }
         };
+    }
+
+    /// Saves what has changed, regardless of the pacing, for up to [`MAX_FLUSH`].
+    pub fn flush(&mut self) {
+        // An error is logged, and the next save retries.
+        let _ = self.save_until(Instant::now() + MAX_FLUSH);
     }
 
     fn sync(&mut self) {

@@ -240,6 +240,13 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
 fn history_precedes_new_jobs_of_a_group_with_since(disk: &Disk) {
     let hub = disk.hub().start();
     let mut publisher = hub.operator();
+    // After a few saves in a row, the next one is two seconds away.
+    for n in 0..4 {
+        publisher.ask(&format!("publish busy.{n} x")).ok();
+        wait::until("the save", || {
+            disk.sql(&format!("SELECT seq FROM history WHERE channel = 'busy.{n}'")).pop()
+        });
+    }
     for line in ["create jobs.a keep=1h", "publish jobs.a one", "publish jobs.b two", "publish other x"] {
         publisher.ask(line).ok();
     }
