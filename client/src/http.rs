@@ -14,6 +14,7 @@ use hubbub_shared::{Code, Refusal};
 use serde::Deserialize;
 use std::io::{self, ErrorKind};
 use std::pin::pin;
+use tungstenite::handshake::derive_accept_key;
 
 /// The most bytes of a response that are read. The hub's have less than 2 KiB; a proxy adds headers.
 const MAX_RESPONSE: usize = 64 << 10;
@@ -22,16 +23,21 @@ const MAX_FIELDS: usize = 100;
 
 /// Performs the opening handshake (RFC 6455, section 4.1), and returns the bytes that were read beyond it.
 pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Error> {
+    let key = BASE64_STANDARD.encode(fastrand::u128(..).to_ne_bytes());
     let head = format!(
         "GET /v1/connect HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {}\r\n\r\n",
-        authority(addr),
-        BASE64_STANDARD.encode(fastrand::u128(..).to_ne_bytes())
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {key}\r\n\r\n",
+        authority(addr)
     );
-    match exchange(stream, addr, &head, &[]).await? {
-        Response { status: 101, body } => Ok(body),
-        response => Err(response.into_error(addr)),
+    let response = exchange(stream, addr, &head, &[]).await?;
+    if response.status != 101 {
+        return Err(response.into_error(addr));
     }
+    if let Some(field) = response.invalid_handshake_field(&key) {
+        let source = io::Error::other(format!("the WebSocket handshake failed: wrong or missing {field}"));
+        return Err(Error::Connect { addr: addr.to_owned(), source });
+    }
+    Ok(response.body)
 }
 
 /// Stores a file for a channel on the hub at `addr`.
@@ -97,11 +103,40 @@ fn authority(addr: &str) -> &str {
 
 struct Response {
     status: u16,
+    /// The names and values of the header fields.
+    fields: Vec<(String, String)>,
     /// What follows the head: as much as `Content-Length` announces, or else what has arrived with it.
     body: Vec<u8>,
 }
 
 impl Response {
+    /// Returns the values of the header fields with this name.
+    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.fields
+            .iter()
+            .filter(|(known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim())
+    }
+
+    /// Returns the name of a field for which a client must fail the connection (RFC 6455, section 4.1).
+    fn invalid_handshake_field(&self, key: &str) -> Option<&'static str> {
+        let has_token = |name, token| {
+            self.values(name)
+                .flat_map(|list| list.split(','))
+                .any(|item| item.trim().eq_ignore_ascii_case(token))
+        };
+        let accept = derive_accept_key(key.as_bytes());
+        let checks = [
+            ("Upgrade", has_token("Upgrade", "websocket")),
+            ("Connection", has_token("Connection", "upgrade")),
+            ("Sec-WebSocket-Accept", self.values("Sec-WebSocket-Accept").eq([accept.as_str()])),
+        ];
+        // The request offers no extension and no subprotocol.
+        let unrequested = ["Sec-WebSocket-Extensions", "Sec-WebSocket-Protocol"]
+            .map(|name| (name, self.values(name).all(str::is_empty)));
+        checks.into_iter().chain(unrequested).find(|(_, is_valid)| !is_valid).map(|(name, _)| name)
+    }
+
     /// Returns the hub's refusal. Any other response is from a proxy or another server, so the hub was not reached.
     fn into_error(self, addr: &str) -> Error {
         #[derive(Deserialize)]
@@ -169,10 +204,15 @@ fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
     let parsed = head.parse(bytes).map_err(|_| io::Error::other("the server does not answer with HTTP"))?;
     let httparse::Status::Complete(start) = parsed else { return Ok(None) };
 
-    let length = head.headers.iter().find(|field| field.name.eq_ignore_ascii_case("content-length"));
-    let length = length.and_then(|field| std::str::from_utf8(field.value).ok()?.parse().ok());
-    let (status, body) = (head.code.unwrap_or_default(), &bytes[start..]);
-    Ok((body.len() >= length.unwrap_or(0)).then(|| Response { status, body: body.to_vec() }))
+    let fields =
+        head.headers.iter().map(|field| (field.name.into(), String::from_utf8_lossy(field.value).into()));
+    let response = Response {
+        status: head.code.unwrap_or_default(),
+        fields: fields.collect(),
+        body: bytes[start..].to_vec(),
+    };
+    let length = response.values("Content-Length").next().and_then(|value| value.parse().ok());
+    Ok((response.body.len() >= length.unwrap_or(0)).then_some(response))
 }
 
 #[cfg(test)]
@@ -192,5 +232,25 @@ mod tests {
         assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_ok_and(|it| it.is_none())));
         let error = parse(bytes).ok().flatten().expect("a response").into_error("https://a:443");
         assert!(matches!(error, Error::Connect { .. }) && error.to_string().contains("502"), "{error}");
+    }
+
+    #[test]
+    fn a_handshake_must_prove_that_the_server_has_read_the_key() {
+        // The example of RFC 6455, section 1.3.
+        let valid =
+            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
+                     sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nServer: x\r\n\r\n";
+        for (from, to, invalid) in [
+            ("", "", None),
+            ("s3p", "S3p", Some("Sec-WebSocket-Accept")),
+            ("sec-websocket-accept", "other", Some("Sec-WebSocket-Accept")),
+            ("WebSocket", "h2c", Some("Upgrade")),
+            (", Upgrade", "", Some("Connection")),
+            ("Server", "Sec-WebSocket-Extensions", Some("Sec-WebSocket-Extensions")),
+            ("Server", "Sec-WebSocket-Protocol", Some("Sec-WebSocket-Protocol")),
+        ] {
+            let response = parse(valid.replace(from, to).as_bytes()).ok().flatten().expect("a response");
+            assert_eq!(response.invalid_handshake_field("dGhlIHNhbXBsZSBub25jZQ=="), invalid, "{from}");
+        }
     }
 }

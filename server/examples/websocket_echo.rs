@@ -1,9 +1,10 @@
 //! An echo server around the hub's WebSocket decoder and encoder, for the Autobahn test suite (`tests/clients/autobahn.py`).
 //! It prints its port, and serves until it is killed.
 
-use hubbub_server::net::websocket::{accept_key, push_frame, push_pong, Decoder, Received};
+use hubbub_server::net::websocket::{push_frame, push_pong, Decoder, Received};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use tungstenite::handshake::derive_accept_key;
 use tungstenite::protocol::frame::coding::OpCode;
 
 /// The longest message, in bytes. The suite's longest has 16 MiB.
@@ -25,7 +26,7 @@ fn echo(mut socket: &TcpStream) -> io::Result<()> {
     for line in reader.by_ref().lines() {
         match line?.split_once(':') {
             Some((name, key)) if name.eq_ignore_ascii_case("sec-websocket-key") => {
-                accept = accept_key(key.trim());
+                accept = derive_accept_key(key.trim().as_bytes());
             }
             None if !accept.is_empty() => break,
             _ => {}

@@ -3,10 +3,8 @@
 //! Frame headers, opcodes and close codes are tungstenite's. Its connection type is not used, because that owns a read buffer
 //! per connection, reserves memory by a frame's claimed length, and encodes a message once per receiver.
 
-use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_hub::Client;
 use hubbub_shared::refusal::Code;
-use sha1::{Digest, Sha1};
 use std::io::Cursor;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::FrameHeader;
@@ -16,12 +14,6 @@ const MAX_CONTROL: usize = 125;
 /// The shortest and the longest header of an unmasked frame, in bytes (section 5.2).
 const MIN_HEADER: usize = 2;
 const MAX_HEADER: usize = 10;
-
-/// Returns the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key` (section 4.2.2).
-pub fn accept_key(key: &str) -> String {
-    let hash = Sha1::new().chain_update(key).chain_update("258EAFA5-E914-47DA-95CA-C5AB0DC85B11").finalize();
-    BASE64_STANDARD.encode(hash)
-}
 
 /// Appends a text message with the payload that `write` appends, unless that is empty.
 pub fn push_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
@@ -315,11 +307,6 @@ mod tests {
             [Received::Close(close)] => close.code.map(u16::from),
             ref other => panic!("{other:?}"),
         }
-    }
-
-    #[test]
-    fn the_accept_key_is_that_of_the_rfc() {
-        assert_eq!(accept_key("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]

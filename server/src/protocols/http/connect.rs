@@ -5,7 +5,7 @@ use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
 use crate::net::connection::{Input, Protocol};
-use crate::net::websocket::{accept_key, push_pong, push_text, Close, Decoder, Received};
+use crate::net::websocket::{push_pong, push_text, Close, Decoder, Received};
 use crate::operations::{Caller, Server};
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Batch, Client, Farewell, Format};
@@ -14,6 +14,7 @@ use hubbub_shared::refusal::{Code, Refusal};
 use hyper::{header, StatusCode};
 use std::sync::Arc;
 use std::time::Instant;
+use tungstenite::handshake::derive_accept_key;
 
 /// How many bytes of commands run together, as on a plain connection.
 const TOGETHER: usize = 64 << 10;
@@ -59,7 +60,7 @@ pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response
     let response = response::empty(StatusCode::SWITCHING_PROTOCOLS)
         .with(header::UPGRADE, "websocket")
         .with(header::CONNECTION, "Upgrade")
-        .with_value(header::SEC_WEBSOCKET_ACCEPT, accept_key(key));
+        .with_value(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
     let mut offered = request.header("sec-websocket-protocol").unwrap_or_default().split(',').map(str::trim);
     Ok(match protocol.and_then(|name| offered.find(|offered| offered.starts_with(name))) {
         Some(selected) => response.with_value(header::SEC_WEBSOCKET_PROTOCOL, selected),
