@@ -22,17 +22,18 @@ impl fmt::Display for Right {
     }
 }
 
-/// Which of these a rule gives. `none` takes both.
+/// The rights that a rule grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Access {
-    /// Nothing.
+    /// Denies reading and writing.
     None,
-    /// To read.
+    /// Grants reading.
     Read,
-    /// To write.
+    /// Grants writing.
     Write,
-    /// Both.
+    /// Grants reading and writing.
     ReadWrite,
 }
 
@@ -166,8 +167,9 @@ impl FromStr for Subject {
     }
 }
 
-/// One rule, without saying for whom: `read-write=team.>`.
+/// An ACL rule without its account, such as `read-write=team.>`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
 #[serde(into = "String", try_from = "String")]
 pub struct Rule {
     /// What it gives.

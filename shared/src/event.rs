@@ -83,35 +83,36 @@ impl Incoming {
 
 /// A channel message. `channel`, `origin` and `seq` identify it in the whole cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Message {
     /// The channel.
     pub channel: String,
     /// The publisher's name.
     pub from: String,
-    /// The message's number in this channel, counted by its origin from 1, without gaps.
+    /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
     pub seq: u64,
     /// The id of the server run that accepted the message.
     pub origin: String,
-    /// When the server accepted it, UTC with milliseconds.
+    /// When the server accepted the message (RFC 3339).
     pub at: String,
-    /// The message's id, if `hello` asked for ids. They sort by time.
+    /// The message's id. Live messages have it only if `hello` asked for ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<MessageId>,
-    /// The payload, as it was written.
+    /// The payload: any JSON value, as it was written.
     pub data: Box<RawValue>,
     /// The pattern that matched, for wildcard subscriptions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
-    /// Headers.
+    /// The message's headers.
     #[serde(default, skip_serializing_if = "Headers::is_none")]
     pub headers: Headers<'static>,
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
-    /// What to acknowledge, for members of a group with acknowledgement.
+    /// The argument for `ack`, in a consumer group with acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
-    /// How often it was delivered to the group, including this time; 0 outside of such groups.
+    /// The number of deliveries to the consumer group, including this one; 0 outside of such groups.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempt: u32,
 }

@@ -18,8 +18,9 @@ const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
 /// Bits for the count within a millisecond. When they are used up, the next millisecond begins early.
 const COUNT_BITS: u32 = 13;
 
-/// The id of a message.
+/// The id of a message: 12 letters and digits. Ids sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
 pub struct MessageId {
     /// The time and the count. On one server, this alone identifies a message, and it only grows.
     pub place: u64,

@@ -45,12 +45,13 @@ pub struct Notification<'a> {
     pub sequence: Option<Cow<'a, str>>,
 }
 
-/// A file that belongs to a message. The header has it as JSON.
+/// A file that is attached to a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Attachment {
     /// The file's name.
     pub name: String,
-    /// Where to get it.
+    /// The download URL.
     pub url: String,
     /// Its media type, such as `image/png`.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
@@ -58,24 +59,25 @@ pub struct Attachment {
     /// Its length in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
-    /// Until when it can be fetched, in Unix seconds.
+    /// When the download URL expires, in Unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
 }
 
-/// A button of a notification. `actions` is a list of these.
+/// An action button of a notification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Action {
-    /// Tells the buttons of one notification apart.
+    /// The button's id, unique within the notification.
     pub id: String,
     /// What the button does.
     pub action: ActionKind,
-    /// What is written on it.
+    /// The button's caption.
     pub label: String,
-    /// Whether it also removes the notification.
+    /// Whether the button also dismisses the notification.
     #[serde(default)]
     pub clear: bool,
-    /// `view`, `http`: what it opens or requests.
+    /// `view`, `http`: the URL to open or request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// `http`: the method; POST if there is none.
@@ -90,16 +92,17 @@ pub struct Action {
     /// `broadcast`: the Android intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<String>,
-    /// `broadcast`: what the intent carries.
+    /// `broadcast`: the extras of the intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extras: Option<BTreeMap<String, String>>,
-    /// `copy`: what it copies.
+    /// `copy`: the text to copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }
 
 /// What a button does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ActionKind {
     /// Opens a URL.

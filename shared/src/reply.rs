@@ -47,44 +47,47 @@ pub enum Reply {
     Done(Done),
 }
 
-/// An empty `ok`, and the text that follows it in the text form.
+/// An empty object: the command has succeeded.
 #[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Done {
     /// For text clients, such as `created ops`.
     #[serde(skip)]
     pub said: String,
 }
 
-/// One command, as `help` shows it.
+/// The description of a command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HelpRow {
-    /// The verb.
+    /// The command's name.
     pub name: String,
-    /// Other words for it.
+    /// Its other names.
     pub aliases: Vec<String>,
-    /// Its text form.
+    /// Its syntax in the text protocol.
     pub usage: String,
-    /// What it does.
+    /// A one-line summary.
     pub about: String,
     /// The keys of its JSON form.
     pub arguments: Vec<String>,
 }
 
-/// The answer to `help`.
+/// The reply to `help`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HelpReply {
-    /// One row per verb.
+    /// The commands.
     pub commands: Vec<HelpRow>,
 }
 
-/// The answer to `hello`.
+/// The reply to `hello`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HelloReply {
     /// The uuid of this connection.
     pub client_id: String,
-    /// The caller's name from now on.
+    /// The name assigned to the caller.
     pub name: String,
-    /// The account that it has logged in with.
+    /// The account that the caller is logged in to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
     /// Whether the connection is anonymous on a hub with access control, so that logging in may grant more rights.
@@ -92,7 +95,7 @@ pub struct HelloReply {
     pub restricted: bool,
     /// The server's name.
     pub server: String,
-    /// This run of the server; the `origin` of its messages.
+    /// The id of this run of the server, which is the `origin` of its messages.
     pub origin: String,
     /// The server's version.
     pub version: String,
@@ -106,186 +109,197 @@ pub struct HelloReply {
     pub fingerprints: Vec<Fingerprint>,
 }
 
-/// The answer to `name`.
+/// The reply to `name`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NameReply {
-    /// The caller's name from now on.
+    /// The caller's current name.
     pub name: String,
 }
 
-/// One client, as `whoami`, `whois`, `who` and `clients` show it.
+/// A client connection, open or closed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClientInfo {
-    /// The uuid of the connection.
+    /// The UUID of the connection.
     pub client_id: String,
-    /// Its name, without the server.
+    /// The client's name, without the `@SERVER` suffix.
     pub name: String,
-    /// The account that it has logged in with.
+    /// The account that the client is logged in to.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub account: Option<String>,
-    /// The address that it comes from.
+    /// The client's IP address.
     pub ip: String,
-    /// The port that it comes from.
+    /// The client's TCP port.
     pub port: u16,
-    /// When it connected, UTC with milliseconds.
+    /// When the connection was opened (RFC 3339).
     pub connected_at: String,
-    /// Seconds that it has been connected, or was.
+    /// The duration of the connection, in seconds.
     pub duration_s: f64,
-    /// How many connections the person has, if `whois` found several. The row is about the latest.
+    /// The number of connections with this name, if `whois` found several. The other fields describe the latest.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub connections: Option<u64>,
-    /// The server that it is connected to.
+    /// The name of the server that has the connection.
     pub server: String,
-    /// `text`, `json` or `frame`; `undecided` before its first byte.
+    /// The protocol or encoding, such as `text`, `json` or `nats`; `undecided` before the first byte.
     pub encoding: String,
-    /// What it is subscribed to.
+    /// The channels and patterns that the client is subscribed to.
     pub channels: Vec<String>,
-    /// Its own welcome text, if it set one.
+    /// The client's welcome text, if it has set one.
     pub welcome: Option<String>,
-    /// The agent that it sent with `hello`.
+    /// The client's user agent.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub client: Option<String>,
-    /// For closed connections: when they closed.
+    /// When the connection was closed (RFC 3339).
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub closed_at: Option<String>,
-    /// For closed connections: why they closed.
+    /// Why the connection was closed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub reason: Option<String>,
-    /// Messages that it published or sent.
+    /// The number of messages received from the client.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub messages_in: Option<u64>,
-    /// Messages that it was sent.
+    /// The number of messages sent to the client.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub messages_out: Option<u64>,
 }
 
-/// The answer to `ip`.
+/// The reply to `ip`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct IpReply {
-    /// The address that the caller comes from.
+    /// The caller's IP address.
     pub ip: String,
 }
 
-/// The answer to `connected`.
+/// The reply to `connected`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConnectedReply {
-    /// When the caller connected, UTC with milliseconds.
+    /// When the connection was opened (RFC 3339).
     pub connected_at: String,
-    /// Seconds since then.
+    /// The duration of the connection, in seconds.
     pub duration_s: f64,
 }
 
-/// The answer to `clients` and `who`.
+/// The reply to `clients` and `who`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClientsReply {
-    /// One row per client.
+    /// The matching clients.
     pub clients: Vec<ClientInfo>,
-    /// Whether a limit cut the list.
+    /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// Servers that did not answer in time. Their rows are missing.
+    /// The servers that timed out. The result lacks their part.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// One server, as `servers` shows it.
+/// A server of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServerInfo {
-    /// The uuid of this run.
+    /// The UUID of the server's current run.
     pub id: String,
-    /// Its name.
+    /// The server's name.
     pub name: String,
-    /// Its process id.
+    /// The server's process id.
     pub pid: u32,
-    /// Where clients connect.
+    /// The address of the client port.
     pub client_addr: String,
-    /// Where other servers connect; none for a server without a cluster.
+    /// The address of the port for other servers; null without a cluster.
     pub peer_addr: Option<String>,
-    /// `alive`, `suspect`, `down` or `left`.
+    /// The membership state: `alive`, `suspect`, `down` or `left`.
     pub state: String,
-    /// Clients connected.
+    /// The number of connected clients.
     pub clients: u64,
-    /// Channels that exist.
+    /// The number of channels.
     pub channels: u64,
-    /// Clients as a share of `max-clients`, 0 to 1.
+    /// Connected clients as a fraction of `max-clients`, from 0 to 1.
     pub load: f64,
-    /// Seconds since it started.
+    /// The uptime, in seconds.
     pub uptime_s: f64,
     /// Whether this is the server that replied.
     #[serde(rename = "self")]
     pub is_self: bool,
 }
 
-/// The answer to `servers`.
+/// The reply to `servers`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServersReply {
-    /// One row per server.
+    /// The known servers.
     pub servers: Vec<ServerInfo>,
-    /// The database that they share, if they do.
+    /// The state of the shared database. Absent for a working SQLite database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreInfo>,
 }
 
-/// What a shared database promises right now.
+/// The availability and replication state of the database.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StoreInfo {
-    /// Whether kept channels take messages.
+    /// Whether durable channels accept messages.
     pub writable: bool,
-    /// `two-machines`, `two-machines-soon`, `one-machine`, `no-replica` or `unavailable`.
+    /// The durability of a commit: `two-machines` (synchronous replication), `two-machines-soon` (asynchronous replication),
+    /// `one-machine` (no replication), `no-replica` (the synchronous replica is missing) or `unavailable`.
     pub promise: String,
-    /// The same for people.
+    /// A human-readable explanation of `promise`.
     pub about: String,
 }
 
-/// One channel, as `channels` shows it.
+/// A channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelInfo {
-    /// Its name.
+    /// The channel's name.
     pub name: String,
-    /// Its topic; empty if it has none.
+    /// The channel's description; empty if it has none.
     pub topic: String,
-    /// Clients that receive its messages, including those subscribed by wildcard.
+    /// The number of subscribers, including those with a matching wildcard.
     pub subscribers: u64,
-    /// Messages that the running servers have accepted, including their previous runs, or the stored ones if these are more.
+    /// The number of messages that the running servers have accepted, including in previous runs, or of stored messages if
+    /// that is greater.
     pub messages: u64,
-    /// When it was created, UTC with milliseconds.
+    /// When the channel was created (RFC 3339).
     pub created_at: String,
     /// Whether its messages are committed before they are acknowledged.
     #[serde(default)]
     pub durable: bool,
-    /// How much it retains: a time or `forever`, and its other limits after slashes, such as `30days/4.0MiB/10000msgs`.
+    /// The retention policy: a duration or `forever`, then other limits after slashes, such as `30days/4.0MiB/10000msgs`.
     #[serde(default)]
     pub retention: String,
 }
 
-/// The answer to `channels`.
+/// The reply to `channels`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelsReply {
-    /// One row per channel.
+    /// The matching channels.
     pub channels: Vec<ChannelInfo>,
-    /// Whether a limit cut the list.
+    /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// Servers that did not answer in time, and `the database` if it could not be read. Their rows are missing.
+    /// The servers that timed out, and `the database` if it could not be read. The result lacks their part.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// The answer to `topic`.
+/// The reply to `topic`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TopicReply {
     /// The channel.
     #[serde(skip)]
     pub channel: String,
-    /// The topic; empty if there is none.
+    /// The channel's description; empty if it has none.
     pub topic: String,
-    /// Who set it.
+    /// The name of the client that set the description.
     pub set_by: Option<String>,
-    /// When, UTC with milliseconds.
+    /// When the description was set (RFC 3339).
     pub set_at: Option<String>,
 }
 
-/// The answer to `subscribe` and `unsubscribe`.
+/// The reply to `subscribe` and `unsubscribe`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SubscribedReply {
     /// The patterns of the command, normalized.
@@ -301,22 +315,24 @@ pub struct SubscribedReply {
     pub said: &'static str,
 }
 
-/// The answer to `publish`. `origin` and `seq` identify the message within its channel.
+/// The reply to `publish`. `origin` and `seq` identify the message within its channel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedReply {
-    /// The id of the server run that accepted it.
+    /// The id of the server run that accepted the message.
     pub origin: String,
-    /// The message's number in this channel, counted by its origin.
+    /// The message's sequence number within its channel and origin.
     pub seq: u64,
     /// The message's id.
     #[serde(default)]
     pub id: MessageId,
-    /// Clients that it was queued to.
+    /// The number of subscribers that the message was queued to.
     pub subscribers: u64,
 }
 
-/// The answer to `msg`.
+/// The reply to `msg`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MsgReply {
     /// The ids of the receiving clients.
     pub delivered_to: Vec<String>,
@@ -325,88 +341,94 @@ pub struct MsgReply {
     pub to: String,
 }
 
-/// The answer to `history`.
+/// The reply to `history`.
 #[derive(Debug, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HistoryReply {
-    /// The oldest first.
+    /// The messages, oldest first.
     pub messages: Vec<Message>,
-    /// If they were asked for with `after` and there are more: the id after which to go on.
+    /// The `after` argument for the next page. Present only if the request had `after` and there are more messages.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub until: Option<MessageId>,
-    /// Whether older messages that were asked for are missing, because the reply would be too long.
+    /// Whether older messages were omitted to limit the size of the reply.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// Servers that did not answer in time. Their messages are missing.
+    /// The servers that timed out. The result lacks their part.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// The answer to `import`.
+/// The reply to `import`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ImportReply {
-    /// How many were added. The others were there, or are older than what their channel remembers.
+    /// The number of imported messages, which excludes duplicates and messages beyond their channel's retention.
     pub added: u64,
 }
 
-/// The answer to `schedule`.
+/// The reply to `schedule`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScheduleReply {
-    /// Cancels it.
+    /// The argument for `cancel`.
     pub id: MessageId,
-    /// When it will be published, UTC with milliseconds.
+    /// When the message is due (RFC 3339).
     pub at: String,
-    /// Whether a restart of the server forgets it, because the server has no database.
+    /// Whether a restart loses the message, because the server runs with `--store memory`.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub in_memory: bool,
 }
 
-/// One message that is to be published later, as `schedules` shows it.
+/// A scheduled message.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScheduleInfo {
-    /// Cancels it.
+    /// The argument for `cancel`.
     pub id: MessageId,
-    /// The key with which its sender can replace or cancel it.
+    /// The key with which the publisher can replace or cancel the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// When it will be published, UTC with milliseconds.
+    /// When the message is due (RFC 3339).
     pub at: String,
     /// The channel.
     pub channel: String,
-    /// Who publishes it.
+    /// The publisher's name.
     pub from: String,
-    /// The payload, as it was written.
+    /// The payload: any JSON value.
     pub data: Box<RawValue>,
-    /// Headers.
+    /// The message's headers.
     #[serde(default, skip_serializing_if = "Headers::is_none")]
     pub headers: Headers<'static>,
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
-    /// When it was scheduled, UTC with milliseconds.
+    /// When the message was scheduled (RFC 3339).
     pub created_at: String,
-    /// The server that listed it. Any server may publish it.
+    /// The server that listed the message. Any server may publish it.
     pub server: String,
 }
 
-/// The answer to `schedules`.
+/// The reply to `schedules`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SchedulesReply {
-    /// The first to be published first.
+    /// The scheduled messages, by due time.
     pub schedules: Vec<ScheduleInfo>,
-    /// Whether a limit cut the list.
+    /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// Servers that did not answer in time. Their rows are missing.
+    /// The servers that timed out. The result lacks their part.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// A retained message of MQTT, as `retained` shows it.
+/// A retained MQTT message.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RetainedInfo {
     /// Its channel.
     pub channel: String,
-    /// The length of its payload.
+    /// The size of the payload, in bytes.
     pub bytes: u64,
     /// When it was published (RFC 3339).
     pub at: String,
@@ -415,24 +437,26 @@ pub struct RetainedInfo {
     pub expires_at: Option<String>,
 }
 
-/// The answer to `retained`.
+/// The reply to `retained`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RetainedReply {
-    /// Sorted by channel.
+    /// The retained messages, sorted by channel.
     pub retained: Vec<RetainedInfo>,
-    /// Whether a limit cut the list.
+    /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
 }
 
-/// A persistent session of MQTT, as `sessions` shows it.
+/// A persistent MQTT session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SessionInfo {
     /// The argument for `discard`.
     pub id: String,
-    /// The client id.
+    /// The MQTT client identifier.
     pub client_id: String,
-    /// The name of its client: that of its account, if it has one.
+    /// The client's name, which is that of its account if it has one.
     pub name: String,
     /// The number of its subscriptions.
     pub subscriptions: u64,
@@ -443,38 +467,41 @@ pub struct SessionInfo {
     pub expires_at: Option<String>,
 }
 
-/// The answer to `sessions`.
+/// The reply to `sessions`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SessionsReply {
-    /// The oldest first.
+    /// The sessions, oldest first.
     pub sessions: Vec<SessionInfo>,
-    /// Whether a limit cut the list.
+    /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
 }
 
-/// The answer to `request`. The hub forwards the service's reply without this type.
+/// The reply to `request`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RequestReply {
     /// The service.
     #[serde(skip)]
     pub service: String,
-    /// The service's reply.
+    /// The service's response: any JSON value.
     pub data: Box<RawValue>,
 }
 
-/// One service, as `services` shows it.
+/// A service and its statistics.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServiceInfo {
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// What it does.
+    /// The service's description.
     pub about: String,
-    /// Clients that offer it. The hub counts as one.
+    /// The number of clients that provide the service. The hub counts as one.
     pub providers: u64,
-    /// Requests since it was first offered.
+    /// The number of requests since the service was registered.
     pub requests: u64,
-    /// Requests that ended in an error.
+    /// The number of failed requests.
     pub errors: u64,
     /// Median response time, in microseconds.
     pub p50_us: u64,
@@ -482,177 +509,191 @@ pub struct ServiceInfo {
     pub p99_us: u64,
 }
 
-/// The answer to `services`.
+/// The reply to `services`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServicesReply {
-    /// One row per service.
+    /// The services.
     pub services: Vec<ServiceInfo>,
-    /// Whether a limit cut the list.
+    /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// Servers that did not answer in time. Their rows are missing.
+    /// The servers that timed out. The result lacks their part.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// One group with acknowledgement, as `groups` shows it.
+/// A consumer group with acknowledgements.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupInfo {
-    /// Its name.
+    /// The group's name.
     pub group: String,
     /// The channel or pattern.
     pub channel: String,
-    /// Its members.
+    /// The number of connected consumers.
     pub members: u64,
-    /// Messages that wait for a member.
+    /// The number of messages that await delivery.
     pub waiting: u64,
-    /// Messages that members have, and have not acknowledged.
+    /// The number of delivered, unacknowledged messages.
     pub in_flight: u64,
 }
 
-/// The answer to `groups`.
+/// The reply to `groups`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupsReply {
-    /// One row per group.
+    /// The groups.
     pub groups: Vec<GroupInfo>,
-    /// Servers that did not answer in time. Their numbers are missing.
+    /// The servers that timed out. The result lacks their part.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
 }
 
-/// The answer to `group retry`.
+/// The reply to `group retry`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RetryReply {
-    /// The number of dead letters that have become jobs again.
+    /// The number of requeued dead letters.
     pub retried: u64,
 }
 
-/// One account, as `access` shows it.
+/// An account.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccountInfo {
-    /// Its name.
+    /// The account's name.
     pub name: String,
     /// `user` or `admin`.
     pub role: String,
-    /// Whether it has a password.
+    /// Whether the account has a password.
     pub password: bool,
 }
 
-/// One token, as `access` shows it.
+/// An access token, without its secret.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenInfo {
-    /// Deletes it.
+    /// The argument for `token delete`.
     pub id: String,
-    /// The account.
+    /// The account that the token authenticates.
     pub account: String,
-    /// What it is for.
+    /// The token's description.
     pub label: String,
-    /// If it may do less than its account: what.
+    /// The rules that restrict the token to a subset of its account's rights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<Rule>>,
-    /// When it ends, UTC with milliseconds.
+    /// When the token expires (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// When it was used last, to about a minute.
+    /// When the token was last used (RFC 3339), accurate to about a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<String>,
 }
 
-/// One rule, as `access` shows it.
+/// An ACL rule.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RuleInfo {
     /// The account, or `everyone`.
     pub who: String,
-    /// What it may do.
+    /// The rights that the rule grants.
     pub access: Access,
-    /// With what.
+    /// A channel pattern, `service:NAME` or `person:NAME`.
     pub subject: String,
 }
 
-/// One ban, as `access` shows it.
+/// A ban.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BanInfo {
-    /// The account or the address.
+    /// The banned account or IP address.
     pub whom: String,
-    /// When it ends, UTC with milliseconds.
+    /// When the ban expires (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
-    /// What the banned are told.
+    /// The reason that rejected clients are sent.
     pub reason: String,
 }
 
-/// The answer to `access`.
+/// The reply to `access`.
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessReply {
-    /// One row per account.
+    /// The accounts.
     pub accounts: Vec<AccountInfo>,
-    /// One row per token.
+    /// The access tokens.
     pub tokens: Vec<TokenInfo>,
-    /// One row per rule. For each account, the first one that fits counts.
+    /// The ACL rules. For each account, the first matching rule applies.
     pub rules: Vec<RuleInfo>,
-    /// One row per ban.
+    /// The bans.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub bans: Vec<BanInfo>,
 }
 
-/// The answer to `access WHO RIGHT SUBJECT`.
+/// The reply to `access WHO RIGHT SUBJECT`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DecisionReply {
-    /// Whether it is allowed.
+    /// Whether access is granted.
     pub allowed: bool,
-    /// By which rule.
+    /// A human-readable explanation, which names the deciding rule.
     pub why: String,
 }
 
-/// The answer to `token create`.
+/// The reply to `token create`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenReply {
-    /// The token. Nobody can show it again.
+    /// The secret. It is not stored, and cannot be retrieved again.
     pub token: String,
-    /// Deletes it.
+    /// The argument for `token delete`.
     pub id: String,
-    /// The account.
+    /// The account that the token authenticates.
     pub account: String,
 }
 
-/// The answer to `reverse` and `welcome`.
+/// The reply to `reverse` and `welcome`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TextReply {
     /// The text.
     pub text: String,
 }
 
-/// The answer to `ping`.
+/// The reply to `ping`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PongReply {
     /// Always true.
     pub pong: bool,
-    /// The server's clock, UTC with milliseconds.
+    /// The server's current time (RFC 3339).
     pub server_time: String,
 }
 
-/// The answer to `stats`. Counters count from the start of the server unless they say otherwise.
+/// The reply to `stats`: the gauges and counters of one server. Counters start with the server.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatsReply {
     /// The server's name.
     pub server: String,
-    /// Its version.
+    /// The server's version.
     pub version: String,
-    /// Its process id.
+    /// The server's process id.
     pub pid: u32,
-    /// Seconds since it started.
+    /// The uptime, in seconds.
     pub uptime_s: f64,
-    /// Clients connected now.
+    /// Currently connected clients.
     pub clients: u64,
-    /// Clients that ever connected.
+    /// Accepted connections.
     pub clients_total: u64,
     /// Connections refused because the server was full or short of file descriptors.
     pub clients_refused: u64,
-    /// Channels now.
+    /// Current channels.
     pub channels: u64,
-    /// Subscriptions now, including those with wildcards.
+    /// Current subscriptions, including those with wildcards.
     pub subscriptions: u64,
-    /// Distinct wildcard patterns now.
+    /// Distinct wildcard patterns among the current subscriptions.
     pub patterns: u64,
     /// Messages published.
     pub messages_in: u64,
@@ -664,20 +705,20 @@ pub struct StatsReply {
     pub bytes_out: u64,
     /// Clients closed as slow consumers.
     pub slow_consumers: u64,
-    /// Commands refused.
+    /// Rejected commands.
     pub refusals: u64,
-    /// Services offered now.
+    /// Currently registered services.
     pub services: u64,
-    /// Requests that wait for a reply now.
+    /// Service requests that await a response.
     pub requests_open: u64,
-    /// Requests ever.
+    /// Service requests received.
     pub requests_total: u64,
-    /// Bytes of history now.
+    /// Bytes of history in memory.
     pub history_bytes: u64,
-    /// Memory allocated now, for everything.
+    /// Bytes of allocated memory.
     #[serde(default)]
     pub memory_bytes: u64,
-    /// Links to other servers that are in use now.
+    /// Active links to other servers.
     #[serde(default)]
     pub peers: u64,
     /// Bytes of membership packets received.

@@ -17,6 +17,14 @@ const NOT_STRINGS: &str = r#"headers must be an object of strings, such as {"k":
 ///
 /// They are held as a JSON object of strings, so that encoders copy them without parsing. A lookup is linear in their size.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(
+        with = "std::collections::BTreeMap<String, String>",
+        description = "Header names and their values."
+    )
+)]
 pub struct Headers<'a>(Option<Cow<'a, str>>);
 
 impl<'a> Headers<'a> {

@@ -18,6 +18,13 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The response to an upload.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+pub struct Uploaded {
+    /// The stored file. To attach it to a message, put this object as JSON in the header `attachment`.
+    pub attachment: Attachment,
+}
+
 /// The bytes of a file name that are stored for downloads: what file systems allow.
 const MAX_FILENAME: usize = 255;
 const UNKNOWN_TYPE: &str = "application/octet-stream";

@@ -1,69 +1,250 @@
-//! The description of all requests in OpenAPI's form, made from the table of commands, so that it cannot be wrong about
-//! them.
+//! The OpenAPI 3.1 document. Requests come from the table of commands, and response schemas from the types that are serialized,
+//! whose doc comments become the descriptions.
 
 use super::commands::{is_question, offered};
-use super::ntfy::stream::KINDS;
+use super::files::Uploaded;
+use super::ntfy::account::{Account, Authorized, Health, Stats, Version};
+use super::ntfy::message::Event;
+use super::ntfy::stream::{self, KINDS};
+use super::problem::ErrorBody;
+use super::response::JSON;
+use crate::rt;
 use hubbub_shared::command::{Arg, Kind, Verb};
+use hubbub_shared::{reply, Op};
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{json, Map, Value};
+use std::sync::OnceLock;
 
-/// The whole description.
-pub fn describe(hub: &str) -> Value {
-    let mut paths: Map<String, Value> =
-        offered().map(|verb| (format!("/v1/{}", verb.name), path(verb))).collect();
-    paths.insert("/{channel}".into(), json!({"put": publishing(), "parameters": [channel()]}));
-    paths.insert("/v1/file".into(), json!({"put": upload()}));
-    for kind in &KINDS {
-        paths.insert(
-            format!("/{{channel}}/{}", kind.name),
-            json!({"get": streaming(), "parameters": [channel()]}),
-        );
+/// Returns the document as JSON. The first call generates it on the blocking pool.
+pub async fn document() -> &'static str {
+    static DOCUMENT: OnceLock<String> = OnceLock::new();
+    if let Some(document) = DOCUMENT.get() {
+        return document;
     }
+    rt::unblock(|| DOCUMENT.get_or_init(|| format!("{}\n", generate()))).await
+}
+
+fn generate() -> Value {
+    let settings = SchemaSettings::draft2020_12()
+        .for_serialize()
+        .with(|settings| settings.definitions_path = "/components/schemas".into());
+    let mut api = Builder { schemas: settings.into_generator(), paths: json!({}) };
+    for verb in offered() {
+        api.add_command(verb);
+    }
+    api.add_server_info();
+    api.add_publishing();
+    api.add_files();
+    for kind in &KINDS {
+        api.add_stream(kind);
+    }
+
+    let error = api.schema::<ErrorBody<'_>>();
     json!({
         "openapi": "3.1.0",
-        "info": {"title": format!("Hubbub, {hub}"), "version": env!("CARGO_PKG_VERSION")},
-        "paths": paths,
+        "info": {"title": "Hubbub", "version": env!("CARGO_PKG_VERSION")},
+        "paths": api.paths,
         "security": [{}, {"token": []}, {"password": []}],
         "components": {
             "securitySchemes": {
                 "token": {"type": "http", "scheme": "bearer"},
                 "password": {"type": "http", "scheme": "basic"},
             },
-            "responses": {"Problem": {
-                "description": "The request failed.",
-                "content": {"application/json": {"schema": {"type": "object", "properties": {
-                    "code": {"type": "integer", "description": "The status and two more digits."},
-                    "http": {"type": "integer", "description": "The status."},
-                    "error": {"type": "string", "description": "What is wrong."},
-                }}}},
-            }},
+            "responses": {"Error": {"description": "The request has failed.", "content": {JSON: {"schema": error}}}},
+            "schemas": api.schemas.take_definitions(true),
         },
     })
 }
 
-fn path(verb: &'static Verb) -> Value {
-    let operation = |request: (&str, Value), suffix: &str| {
-        json!({
-            "operationId": format!("{}{suffix}", verb.name),
-            "summary": verb.about,
-            request.0: request.1,
-            "responses": responses("What the command returns: docs/protocol.md lists the keys.", "application/json"),
-        })
-    };
-    let properties: Map<String, Value> =
-        verb.args.iter().map(|arg| (arg.name.to_owned(), schema(arg))).collect();
-    let required: Vec<&str> = verb.args.iter().filter(|arg| arg.required).map(|arg| arg.name).collect();
-    let object = json!({"type": "object", "properties": properties, "required": required});
-    let body = json!({"required": !required.is_empty(), "content": {"application/json": {"schema": object}}});
-    let mut path = json!({"post": operation(("requestBody", body), "")});
-    if is_question(verb) {
-        let parameter = |arg: &Arg| json!({"name": arg.name, "in": "query", "required": arg.required, "schema": {"type": "string"}});
-        let parameters: Vec<Value> = verb.args.iter().map(parameter).collect();
-        path["get"] = operation(("parameters", parameters.into()), "_get");
-    }
-    path
+struct Builder {
+    schemas: SchemaGenerator,
+    paths: Value,
 }
 
-fn schema(arg: &Arg) -> Value {
+impl Builder {
+    /// Returns a reference to the schema of `T`, and adds that to the components.
+    fn schema<T: JsonSchema>(&mut self) -> Value {
+        self.schemas.subschema_for::<T>().into()
+    }
+
+    fn either<A: JsonSchema, B: JsonSchema>(&mut self) -> Value {
+        json!({"anyOf": [self.schema::<A>(), self.schema::<B>()]})
+    }
+
+    /// Adds an operation with the parameters in its path and the error response, and returns it. `route` is `METHOD PATH`.
+    fn add(&mut self, route: &str, id: &str, summary: &str, mut responses: Value) -> &mut Value {
+        let (method, path) = route.split_once(' ').expect("a route has a method");
+        let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+        self.paths[path]["parameters"] = names
+            .map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}))
+            .collect();
+
+        responses["default"] = json!({"$ref": "#/components/responses/Error"});
+        let operation = &mut self.paths[path][method.to_lowercase()];
+        *operation = json!({"operationId": id, "summary": summary, "responses": responses});
+        operation
+    }
+
+    /// Adds an operation that responds with a `T`.
+    fn add_json<T: JsonSchema>(&mut self, route: &str, id: &str, summary: &str) -> &mut Value {
+        let responses = success(self.schema::<T>());
+        self.add(route, id, summary, responses)
+    }
+
+    fn add_command(&mut self, verb: &'static Verb) {
+        let (name, reply) = (verb.name, self.reply(verb.op));
+        let properties: Map<_, _> =
+            verb.args.iter().map(|arg| (arg.name.to_owned(), argument(arg))).collect();
+        let required: Vec<_> = verb.args.iter().filter(|arg| arg.required).map(|arg| arg.name).collect();
+        let object = json!({"type": "object", "properties": properties, "required": required});
+        self.add(&format!("POST /v1/{name}"), name, verb.about, success(reply.clone()))["requestBody"] =
+            json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
+
+        if is_question(verb) {
+            // ntfy has the same address.
+            let reply = if verb.op == Op::Stats { self.schema::<Stats>() } else { reply };
+            let parameter = |arg: &Arg| json!({"name": arg.name, "in": "query", "required": arg.required, "schema": {"type": "string"}});
+            self.add(&format!("GET /v1/{name}"), &format!("{name}_get"), verb.about, success(reply))
+                ["parameters"] = verb.args.iter().map(parameter).collect();
+        }
+    }
+
+    /// Returns the schema of a command's reply.
+    fn reply(&mut self, op: Op) -> Value {
+        match op {
+            Op::Access => self.either::<reply::AccessReply, reply::DecisionReply>(),
+            Op::Channels => self.schema::<reply::ChannelsReply>(),
+            Op::Clients | Op::Who => self.schema::<reply::ClientsReply>(),
+            Op::Group => self.either::<reply::RetryReply, reply::Done>(),
+            Op::Groups => self.schema::<reply::GroupsReply>(),
+            Op::Help => self.schema::<reply::HelpReply>(),
+            Op::History => self.schema::<reply::HistoryReply>(),
+            Op::Import => self.schema::<reply::ImportReply>(),
+            Op::Ip => self.schema::<reply::IpReply>(),
+            Op::Msg => self.schema::<reply::MsgReply>(),
+            Op::Ping => self.schema::<reply::PongReply>(),
+            Op::Publish => self.schema::<reply::PublishedReply>(),
+            Op::Request => self.schema::<reply::RequestReply>(),
+            Op::Retained => self.schema::<reply::RetainedReply>(),
+            Op::Reverse | Op::Welcome => self.schema::<reply::TextReply>(),
+            Op::Schedule => self.schema::<reply::ScheduleReply>(),
+            Op::Schedules => self.schema::<reply::SchedulesReply>(),
+            Op::Servers => self.schema::<reply::ServersReply>(),
+            Op::Services => self.schema::<reply::ServicesReply>(),
+            Op::Sessions => self.schema::<reply::SessionsReply>(),
+            Op::Stats => self.schema::<reply::StatsReply>(),
+            Op::Token => self.either::<reply::TokenReply, reply::Done>(),
+            Op::Topic => self.schema::<reply::TopicReply>(),
+            Op::Whois => self.schema::<reply::ClientInfo>(),
+            // `tests/clients/openapi.py` fails for a new command until it is called there and its reply matches.
+            _ => self.schema::<reply::Done>(),
+        }
+    }
+
+    fn add_server_info(&mut self) {
+        self.add_json::<Health>("GET /v1/health", "health", "check the server and its database");
+        self.add_json::<Version>("GET /v1/version", "version", "show the server's version");
+        self.add_json::<Account<'_>>("GET /v1/account", "account_get", "show your account");
+        self.add_json::<Authorized>("GET /{channel}/auth", "auth", "check that you may read channels");
+        self.add_json::<reply::TokenReply>(
+            "POST /v1/account/token",
+            "account_token",
+            "create a token for your account",
+        )["requestBody"] = json_object("Optionally `label`, and `expires` in Unix seconds.");
+    }
+
+    fn add_publishing(&mut self) {
+        let headers = json!([
+            parameter("header", "Title", "The notification's title."),
+            parameter("header", "Priority", "1 to 5, or min, low, default, high, max."),
+            parameter("header", "Tags", "Tags, separated by commas."),
+            parameter("header", "Click", "The URL that a click on the notification opens."),
+            parameter("header", "At", "When to publish the message: a time, or a delay."),
+        ]);
+        for (route, id, summary) in [
+            ("PUT /{channel}", "put", "publish a message, as ntfy does"),
+            ("POST /{channel}", "post", "publish a message, as ntfy does"),
+            ("PUT /{channel}/{sequence_id}", "replace", "publish a message that replaces a notification"),
+        ] {
+            let operation = self.add_json::<Event<'_>>(route, id, summary);
+            operation["parameters"] = headers.clone();
+            operation["requestBody"] = json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+        }
+
+        self.add_json::<Event<'_>>("POST /", "post_json", "publish a message that is given as JSON")
+            ["requestBody"] = json_object("`topic`, `message`, and the other fields of ntfy's API.");
+        self.add_json::<Event<'_>>(
+            "GET /{channel}/publish",
+            "trigger",
+            "publish a message without a request body",
+        )["parameters"] = json!([parameter("query", "message", "The payload.")]);
+        self.add_json::<Event<'_>>(
+            "PUT /{channel}/{sequence_id}/clear",
+            "clear",
+            "mark a notification as read",
+        );
+        self.add_json::<Event<'_>>("DELETE /{channel}/{sequence_id}", "retract", "delete a notification");
+    }
+
+    fn add_files(&mut self) {
+        let mut target =
+            parameter("query", "for", "The channel, or person:NAME, that the file will be sent to.");
+        target["required"] = true.into();
+        let upload =
+            self.add_json::<Uploaded>("PUT /v1/file", "upload", "store a file without publishing a message");
+        upload["parameters"] = json!([target, parameter("query", "filename", "The file's name.")]);
+        upload["requestBody"] = json!({"content": {"application/octet-stream": {}}});
+
+        let file = json!({"200": {"description": "The file.", "content": {"*/*": {}}}});
+        self.add("GET /file/{name}", "download", "download an attachment", file);
+    }
+
+    /// OpenAPI 3.1 cannot describe a sequence of items, so the schema is that of one event.
+    fn add_stream(&mut self, kind: &stream::Kind) {
+        let media_type = kind.media_type.split(';').next().unwrap_or_default();
+        let event = self.schema::<Event<'_>>();
+        let (status, description, media_type, schema) = match kind.name {
+            "ws" => ("101", "A WebSocket with one event in each message.", JSON, event),
+            "sse" => ("200", "Server-sent events, with one event in each `data` field.", media_type, event),
+            "raw" => (
+                "200",
+                "One payload per line. Other events are empty lines.",
+                media_type,
+                json!({"type": "string"}),
+            ),
+            _ => ("200", "One event per line.", media_type, event),
+        };
+        let responses =
+            json!({status: {"description": description, "content": {media_type: {"schema": schema}}}});
+
+        let (route, id) = (format!("GET /{{channel}}/{}", kind.name), format!("subscribe_{}", kind.name));
+        let summary = "receive the messages of one or more channels, separated by commas";
+        self.add(&route, &id, summary, responses)["parameters"] = json!([
+            parameter(
+                "query",
+                "since",
+                "all, none, the id of a message, a time in Unix seconds, or an age such as 10m."
+            ),
+            parameter("query", "poll", "1 ends the stream after the messages that were published before."),
+            parameter("query", "scheduled", "1 includes the messages that are not due yet."),
+        ]);
+    }
+}
+
+fn success(schema: Value) -> Value {
+    json!({"200": {"description": "The request has succeeded.", "content": {JSON: {"schema": schema}}}})
+}
+
+fn parameter(location: &str, name: &str, description: &str) -> Value {
+    json!({"name": name, "in": location, "description": description, "schema": {"type": "string"}})
+}
+
+fn json_object(description: &str) -> Value {
+    json!({"required": true, "description": description, "content": {JSON: {"schema": {"type": "object"}}}})
+}
+
+fn argument(arg: &Arg) -> Value {
     match arg.kind {
         Kind::Word | Kind::Flag => json!({"type": ["string", "number"]}),
         Kind::Rest => json!({"type": "string"}),
@@ -71,59 +252,4 @@ fn schema(arg: &Arg) -> Value {
         Kind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
         Kind::Data | Kind::JsonOnly => json!({}),
     }
-}
-
-fn responses(about: &str, media_type: &str) -> Value {
-    json!({
-        "200": {"description": about, "content": {media_type: {}}},
-        "default": {"$ref": "#/components/responses/Problem"},
-    })
-}
-
-fn channel() -> Value {
-    json!({"name": "channel", "in": "path", "required": true, "schema": {"type": "string"}})
-}
-
-fn publishing() -> Value {
-    let header = |name: &str, about: &str| json!({"name": name, "in": "header", "description": about, "schema": {"type": "string"}});
-    json!({
-        "operationId": "put",
-        "summary": "publish a message, as ntfy does",
-        "parameters": [
-            header("Title", "What is shown above the text."),
-            header("Priority", "1 to 5, or min, low, default, high, max."),
-            header("Tags", "Words, separated by commas."),
-            header("Click", "What a click opens."),
-            header("At", "When to publish it: a time, or how long from now."),
-        ],
-        "requestBody": {"content": {"text/plain": {"schema": {"type": "string"}}}},
-        "responses": responses("The message as subscribers get it.", "application/json"),
-    })
-}
-
-fn upload() -> Value {
-    json!({
-        "operationId": "upload",
-        "summary": "store a file without publishing a message",
-        "parameters": [
-            {"name": "for", "in": "query", "required": true, "schema": {"type": "string"},
-             "description": "The channel, or person:NAME, that it will be sent to."},
-            {"name": "filename", "in": "query", "schema": {"type": "string"}},
-        ],
-        "requestBody": {"content": {"application/octet-stream": {}}},
-        "responses": responses("The stored file, under the key attachment.", "application/json"),
-    })
-}
-
-fn streaming() -> Value {
-    json!({
-        "summary": "receive the messages of one or more channels, separated by commas",
-        "parameters": [
-            {"name": "since", "in": "query", "schema": {"type": "string"},
-             "description": "all, none, the id of a message, a time in Unix seconds, or an age such as 10m."},
-            {"name": "poll", "in": "query", "schema": {"type": "string"},
-             "description": "1 ends the stream after the messages that were published before."},
-        ],
-        "responses": responses("The messages, until the client closes the connection.", "*/*"),
-    })
 }

@@ -1,9 +1,22 @@
 //! What is answered to a request that fails: a status, and an object with a number and a sentence. Clients of ntfy
 //! expect exactly these keys.
 
-use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::refusal::{Code, Refusal};
+use schemars::JsonSchema;
+use serde::Serialize;
 use std::borrow::Cow;
+
+/// The body of a response to a request that has failed.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Error")]
+pub struct ErrorBody<'a> {
+    /// The HTTP status followed by two digits, such as 40301, as in ntfy's API.
+    code: u32,
+    /// The HTTP status.
+    http: u32,
+    /// A human-readable explanation.
+    error: &'a str,
+}
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,9 +42,9 @@ impl Problem {
 
     /// The object.
     pub fn to_json(&self) -> Vec<u8> {
-        let mut out = format!(r#"{{"code":{},"http":{},"error":"#, self.code, self.status()).into_bytes();
-        push_json_string(&self.message, &mut out);
-        out.extend_from_slice(b"}\n");
+        let body = ErrorBody { code: self.code, http: self.status(), error: &self.message };
+        let mut out = serde_json::to_vec(&body).expect("plain fields serialize to JSON");
+        out.push(b'\n');
         out
     }
 }

@@ -209,8 +209,10 @@ impl Session {
                 .await?;
                 Ok(response)
             }
-            ("GET", [name @ ("health" | "version" | "account")]) => {
-                Ok(response::json(&account::describe(name, &self.caller, &self.site.server)))
+            ("GET", ["health"]) => Ok(response::json(&account::Health::of(&self.site.server))),
+            ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
+            ("GET", ["account"]) => {
+                Ok(response::json(&account::Account::of(&self.caller, &self.site.server)))
             }
             ("POST", ["account", "token"]) => {
                 let arguments = account::token(&self.caller, body)?;
@@ -220,7 +222,7 @@ impl Session {
                 let name = request.parameter(publication::names("filename")).unwrap_or_default();
                 let channel = self.authorize_upload(request)?;
                 let attachment = self.store_file(&name, channel, body.clone(), 0, request).await?;
-                Ok(response::json(&json!({"attachment": attachment})))
+                Ok(response::json(&files::Uploaded { attachment }))
             }
             (_, [name]) => self.run(commands::find(name)?, request, body).await,
             _ => Err(Problem::new(40401, "there is no such page")),
@@ -250,7 +252,7 @@ impl Session {
                 .await?;
                 response
             }
-            ["openapi.json"] => response::json(&openapi::describe(&server.hub.name)),
+            ["openapi.json"] => response::ok(JSON, openapi::document().await),
             ["metrics"] => {
                 let stats = self.stats().await?;
                 let scrape = site.metrics.scrape(server, &stats, self.client.tenant().id);
@@ -280,7 +282,7 @@ impl Session {
                 for topic in topics.split(',') {
                     self.caller.may(Right::Read, Kind::Channel, topic, &server.access)?;
                 }
-                response::ok(JSON, "{\"success\":true}\n")
+                response::json(&account::Authorized { success: true })
             }
             [topics, name] => match stream::KINDS.iter().find(|kind| kind.name == *name) {
                 Some(kind) => self.subscribe(kind, topics, request).await?,

@@ -3,39 +3,85 @@
 use super::super::problem::Problem;
 use crate::operations::{Caller, Server};
 use hubbub_hub::Stamp;
-use hubbub_shared::reply::StatsReply;
+use hubbub_shared::reply::{StatsReply, StoreInfo};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Map, Value};
+use serde_json::json;
+use std::collections::BTreeMap;
 
-/// The answer to `GET /v1/health`, `version` or `account`.
-pub fn describe(name: &str, caller: &Caller, server: &Server) -> Value {
-    match name {
-        "health" => match server.store.as_ref().and_then(|store| store.health()) {
-            Some(store) => json!({"healthy": store.writable, "store": store}),
-            None => json!({"healthy": true}),
-        },
-        "version" => json!({"version": env!("CARGO_PKG_VERSION"), "commit": "", "date": ""}),
-        _ => {
-            let account = caller.login.as_ref().and_then(|login| login.account());
-            let role = match account {
-                None => "anonymous",
-                Some(_) if server.access.is_admin(caller.login.as_deref()) => "admin",
-                Some(_) => "user",
-            };
-            let stats = ["messages", "emails", "calls", "reservations", "attachment_total_size"];
-            let stats = stats.iter().flat_map(|name| [(*name).to_owned(), format!("{name}_remaining")]);
-            let stats: Map<_, _> = stats.map(|name| (name, 0.into())).collect();
-            json!({"username": account.unwrap_or("*"), "role": role, "stats": stats})
-        }
+/// The health of the server.
+#[derive(Serialize, JsonSchema)]
+pub struct Health {
+    /// Whether the server accepts durable messages.
+    healthy: bool,
+    /// The state of the database. Absent for a working SQLite database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<StoreInfo>,
+}
+
+impl Health {
+    /// Returns the current state.
+    pub fn of(server: &Server) -> Health {
+        let store = server.store.as_ref().and_then(|store| store.health());
+        Health { healthy: store.as_ref().is_none_or(|store| store.writable), store }
     }
 }
 
-/// The hub's counters, and the two that clients of ntfy know.
-#[derive(Serialize)]
+/// The version of the server.
+#[derive(Serialize, JsonSchema)]
+pub struct Version {
+    /// The release of Hubbub.
+    version: &'static str,
+    /// Always empty; ntfy's clients require it.
+    commit: &'static str,
+    /// Always empty; ntfy's clients require it.
+    date: &'static str,
+}
+
+/// The version of this build.
+pub const VERSION: Version = Version { version: env!("CARGO_PKG_VERSION"), commit: "", date: "" };
+
+/// The caller's account.
+#[derive(Serialize, JsonSchema)]
+pub struct Account<'a> {
+    /// The account's name, or `*` without one.
+    username: &'a str,
+    /// `anonymous`, `user` or `admin`.
+    role: &'static str,
+    /// ntfy's usage counters, which its clients require. All are 0.
+    stats: BTreeMap<String, u64>,
+}
+
+impl<'a> Account<'a> {
+    /// Returns the account that the caller is logged in to.
+    pub fn of(caller: &'a Caller, server: &Server) -> Self {
+        let account = caller.login.as_ref().and_then(|login| login.account());
+        let role = match account {
+            None => "anonymous",
+            Some(_) if server.access.is_admin(caller.login.as_deref()) => "admin",
+            Some(_) => "user",
+        };
+        let stats = ["messages", "emails", "calls", "reservations", "attachment_total_size"];
+        let stats = stats.iter().flat_map(|name| [((*name).to_owned(), 0), (format!("{name}_remaining"), 0)]);
+        Account { username: account.unwrap_or("*"), role, stats: stats.collect() }
+    }
+}
+
+/// The result of a successful permission check.
+#[derive(Serialize, JsonSchema)]
+pub struct Authorized {
+    /// Always true.
+    pub success: bool,
+}
+
+/// The reply to `stats`, with the two counters of ntfy's API.
+#[derive(Serialize, JsonSchema)]
 pub struct Stats {
     #[serde(flatten)]
     all: StatsReply,
+    /// The same as `messages_in`.
     messages: u64,
+    /// The mean number of messages per second since the server started.
     messages_rate: f64,
 }
 

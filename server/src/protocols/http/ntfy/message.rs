@@ -1,10 +1,13 @@
 //! How a message looks to clients of ntfy: one JSON object.
 
-use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::message_id::MessageId;
-use hubbub_shared::notification::Notification;
+use hubbub_shared::notification::{Action, Attachment, Notification};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::borrow::Cow;
 
 /// The header of a message that says something about an earlier one: it was deleted, or was read.
 pub const EVENT: &str = "event";
@@ -16,11 +19,93 @@ pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
     ["message_delete", "message_clear"].into_iter().find(|known| *known == event)
 }
 
+/// A message, or another event of a stream, in ntfy's format.
+#[derive(Serialize, JsonSchema)]
+pub struct Event<'a> {
+    /// The value of `since` that resumes a stream after this event. That of `gap` and `error` precedes all messages.
+    id: MessageId,
+    /// When the message was or will be published, or when the event occurred, in Unix seconds.
+    time: i64,
+    #[serde(flatten)]
+    content: Content<'a>,
+}
+
+/// The fields of an event that are known before it is published.
+#[derive(Default, Serialize, JsonSchema)]
+struct Content<'a> {
+    /// The type of the event. `gap` reports that messages may be missing, and `error` that the stream ends early.
+    #[schemars(extend("enum" = ["message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"]))]
+    event: &'a str,
+    /// The channel. For `open` and `keepalive`, the stream's channels, separated by commas; empty for `gap` and `error`.
+    topic: &'a str,
+    /// The publisher's id for a notification. A later message with the same id replaces, deletes or clears it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sequence_id: Option<Cow<'a, str>>,
+    /// The notification's title.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    title: Option<Cow<'a, str>>,
+    /// The URL that a click on the notification opens.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    click: Option<Cow<'a, str>>,
+    /// The URL of the notification's icon.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    icon: Option<Cow<'a, str>>,
+    /// The payload of a `message`, or the reason for a `gap` or an `error`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<Cow<'a, str>>,
+    /// `base64` if the payload is binary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoding: Option<Cow<'a, str>>,
+    /// `text/markdown` if the payload is Markdown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<&'a str>,
+    /// The priority, from 1 (min) to 5 (max). The default is 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 5))]
+    priority: Option<u8>,
+    /// Tags, some of which clients show as emojis.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<String>,
+    /// The action buttons.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<Action>")]
+    actions: Option<Box<RawValue>>,
+    /// The attached file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attachment: Option<Attachment>,
+}
+
+impl<'a> Content<'a> {
+    fn of_message(topic: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
+        let notification = Notification::read(headers);
+        let common = Content { topic, sequence_id: notification.sequence, ..Content::default() };
+        if let Some(event) = control_event(headers) {
+            return Content { event, ..common };
+        }
+
+        Content {
+            event: "message",
+            title: notification.title,
+            click: notification.click,
+            icon: notification.icon,
+            message: Some(payload.to_text()),
+            encoding: headers.get(BASE64.0),
+            content_type: notification.is_markdown.then_some("text/markdown"),
+            priority: notification.priority,
+            tags: notification.tags,
+            actions: notification.actions,
+            attachment: notification.attachment,
+            ..common
+        }
+    }
+}
+
 /// Appends a message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
-    push_id(message.id.unwrap_or_default(), at.timestamp_millis(), out);
-    push_about(message.channel, &Headers::trusted(message.headers), message.payload, out);
+    let time = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default().timestamp();
+    let headers = Headers::trusted(message.headers);
+    let content = Content::of_message(message.channel, &headers, message.payload);
+    push_json(&Event { id: message.id.unwrap_or_default(), time, content }, out);
 }
 
 /// Returns the time of an id, in milliseconds since the Unix epoch. The id clock may be ahead of the wall clock.
@@ -30,18 +115,12 @@ pub fn wall_ms(id: MessageId) -> i64 {
 
 /// Appends an event of a stream, such as `open`. Its id is a cursor, which may be older than the event.
 pub fn push_event(id: MessageId, event: &str, topic: &str, out: &mut Vec<u8>) {
-    push_id(id, hubbub_hub::Now::read().unix_ms, out);
-    push_topic(event, topic, out);
-    out.push(b'}');
+    push_now(id, Content { event, topic, ..Content::default() }, out);
 }
 
 /// Appends an event that reports missing messages. Its id precedes all others, so a client that resumes from it skips nothing.
 pub fn push_warning(event: &str, text: &str, out: &mut Vec<u8>) {
-    push_id(MessageId::default(), hubbub_hub::Now::read().unix_ms, out);
-    push_topic(event, "", out);
-    out.extend_from_slice(br#","message":"#);
-    push_json_string(text, out);
-    out.push(b'}');
+    push_now(MessageId::default(), Content { event, message: Some(text.into()), ..Content::default() }, out);
 }
 
 /// Appends the start of a message: its id, and when it was or will be published.
@@ -52,60 +131,17 @@ pub fn push_id(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(at_ms / 1000).as_bytes());
 }
 
-fn push_topic(event: &str, topic: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#","event":"#);
-    push_json_string(event, out);
-    out.extend_from_slice(br#","topic":"#);
-    push_json_string(topic, out);
+/// Appends the rest of a message, which follows [`push_id`].
+pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
+    let opening_brace = out.len();
+    push_json(&Content::of_message(topic, headers, payload), out);
+    out[opening_brace] = b',';
 }
 
-/// Appends all that follows the time. Fields that a message does not have are left out.
-pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
-    let event = control_event(headers);
-    push_topic(event.unwrap_or("message"), topic, out);
-    let mut field = |name: &str, value: &str| {
-        [",\"", name, "\":"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
-        push_json_string(value, out);
-    };
-    if headers.is_none() {
-        field("message", &payload.to_text());
-        out.push(b'}');
-        return;
-    }
-    let about = Notification::read(headers);
-    if let Some(sequence) = &about.sequence {
-        field("sequence_id", sequence);
-    }
-    // It is about another message, and has no text of its own.
-    if event.is_some() {
-        out.push(b'}');
-        return;
-    }
-    let texts = [("title", &about.title), ("click", &about.click), ("icon", &about.icon)];
-    for (name, value) in texts.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?))) {
-        field(name, value);
-    }
-    field("message", &payload.to_text());
-    if let Some(encoding) = headers.get(BASE64.0) {
-        field("encoding", &encoding);
-    }
-    if about.is_markdown {
-        field("content_type", "text/markdown");
-    }
-    let mut json = |name: &str, value: &str| {
-        out.extend_from_slice(format!(",\"{name}\":{value}").as_bytes());
-    };
-    if let Some(priority) = about.priority {
-        json("priority", itoa::Buffer::new().format(priority));
-    }
-    if !about.tags.is_empty() {
-        json("tags", &serde_json::to_string(&about.tags).unwrap_or_default());
-    }
-    if let Some(actions) = &about.actions {
-        json("actions", actions.get());
-    }
-    if let Some(file) = &about.attachment {
-        json("attachment", &serde_json::to_string(file).unwrap_or_default());
-    }
-    out.push(b'}');
+fn push_now(id: MessageId, content: Content<'_>, out: &mut Vec<u8>) {
+    push_json(&Event { id, time: hubbub_hub::Now::read().unix_ms / 1000, content }, out);
+}
+
+fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("plain fields serialize to JSON");
 }
