@@ -191,7 +191,8 @@ impl Nats {
 
     /// Sends lines and a ping, and returns the lines before its answer. Both are separated by `|`.
     pub fn say(&mut self, lines: &str) -> String {
-        self.socket.send(format!("{lines}|PING|").replace('|', "\r\n"));
+        let separator = if lines.is_empty() { "" } else { "|" };
+        self.socket.send(format!("{lines}{separator}PING|").replace('|', "\r\n"));
         let lines = std::iter::from_fn(|| Some(self.socket.line()?.trim_end().to_owned()));
         lines.take_while(|line| line != "PONG").collect::<Vec<_>>().join("|")
     }

@@ -58,7 +58,7 @@ fn a_flush_waits_for_kept_channels() {
     let data = tempfile::tempdir().unwrap();
     let start = || hub::builder().args(PORTS).args(["--keep", ">=1d"]).data_dir(data.path()).start();
     let hub = start();
-    assert_eq!(Nats::to(&hub, "").say(&"PUB a 1|x|PUB b 1|x|".repeat(50)), "");
+    assert_eq!(Nats::to(&hub, "").say(&["PUB a 1|x|PUB b 1|x"; 50].join("|")), "");
     hub.kill();
     assert_eq!(start().client(Encoding::Text).ask("history b").rows().len(), 50);
 }

@@ -40,20 +40,21 @@ const MQTT: &[(&[u8], u8)] = &[
     (b"\xe0\x07\0\x05\x11\0\0\0\x01", 0x82),
 ];
 
-/// Lines, and how the error begins.
-const NATS: &[(&[u8], &str)] = &[
-    (b"PUB a -1\r\n", "Parser Error: expected PUB"),
-    (b"PUB a 99999999999999999999\r\n", "Parser Error: expected PUB"),
-    (b"PUB a 18446744073709551615\r\n", "Maximum Payload"),
-    (b"PUB a 1\r\nxx\r\n", "Parser Error: a payload"),
-    (b"HPUB a 9 1\r\nx\r\n", "Parser Error: expected PUB"),
-    (b"HPUB a 1 1\r\nx\r\n", "Permissions Violation for Publish to \"a\" (bad-argument"),
-    (b"PUB \xff 0\r\n\r\n", "Parser Error: a line"),
-    (b"SUB a\r\n", "Parser Error: expected SUB"),
-    (b"UNSUB 1 x\r\n", "Parser Error: expected UNSUB"),
-    (b"CONNECT [[\r\n", "Parser Error: CONNECT"),
-    (b"POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n", "Unknown Protocol Operation"),
-    (&[b'x'; 5000], "Maximum Control Line"),
+/// Lines, and how the error begins. Without one, the connection is closed silently.
+const NATS: &[(&[u8], Option<&str>)] = &[
+    (b"PUB a -1\r\n", None),
+    (b"PUB a 99999999999999999999\r\n", None),
+    (b"PUB a 18446744073709551615\r\n", None),
+    (b"PUB a 999999999\r\n", Some("Maximum Payload")),
+    (b"PUB a 1\r\nxx\r\n", Some("Unknown Protocol Operation")),
+    (b"HPUB a 9 1\r\nx\r\n", None),
+    (b"HPUB a 1 1\r\nx\r\n", Some("Permissions Violation for Publish to \"a\" (bad-argument")),
+    (b"PUB \xff 0\r\n\r\n", Some("Parser Error: a line")),
+    (b"SUB a\r\n", None),
+    (b"UNSUB 1 2 3\r\n", None),
+    (b"CONNECT [[\r\n", None),
+    (b"POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n", Some("Unknown Protocol Operation")),
+    (&[b'x'; 5000], Some("Unknown Protocol Operation")),
 ];
 
 #[test]
@@ -67,6 +68,10 @@ fn malformed_packets_are_refused_with_their_reason() {
         for (bytes, error) in NATS {
             let mut client = Nats::to(hub, "");
             client.socket.send(bytes);
+            let Some(error) = error else {
+                assert!(client.socket.rest().is_empty(), "{}", bytes.escape_ascii());
+                continue;
+            };
             let line = client.lines(1);
             assert!(line.starts_with(&format!("-ERR '{error}")), "{line}");
         }

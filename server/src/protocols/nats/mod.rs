@@ -2,6 +2,7 @@
 //! subscribers or a service of the hub. This file has one client's connection; `docs/nats.md` says what clients see.
 
 mod info;
+mod options;
 mod publish;
 mod read;
 mod services;
@@ -19,8 +20,8 @@ use crate::translate::{self, SUBJECTS};
 use hubbub_hub::{Batch, Client, Farewell, Handler, Subscription};
 use hubbub_shared::limits::{MAX_ID_BYTES, MAX_OPEN_QUESTIONS};
 use hubbub_shared::refusal::{Code, Refusal};
+use options::Options;
 use read::Op;
-use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub fn start(nats: &Arc<Nats>) -> Start {
             nats: nats.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
-            options: Options::of(&Value::Null),
+            options: Options::default(),
             check: None,
             is_in: false,
             subs: HashMap::new(),
@@ -58,31 +59,6 @@ pub fn start(nats: &Arc<Nats>) -> Start {
             pings: 0,
         })
     })
-}
-
-/// What a client asks for in `CONNECT`.
-struct Options {
-    verbose: bool,
-    pedantic: bool,
-    echo: bool,
-    headers: bool,
-    no_responders: bool,
-    /// Whether it wants `INFO` again when the servers change. That begins after the first `PONG`.
-    wants_info: bool,
-}
-
-impl Options {
-    fn of(given: &Value) -> Options {
-        let flag = |name: &str, otherwise| given[name].as_bool().unwrap_or(otherwise);
-        Options {
-            verbose: flag("verbose", true),
-            pedantic: flag("pedantic", true),
-            echo: flag("echo", true),
-            headers: flag("headers", false),
-            no_responders: flag("no_responders", false) && flag("headers", false),
-            wants_info: given["protocol"] == 1,
-        }
-    }
 }
 
 struct Connection {
@@ -146,6 +122,9 @@ impl Connection {
             batch.ran_command();
         }
         match op {
+            Op::Publish(publish) if publish.headers.is_some() && !self.options.headers => {
+                return Err(Refusal::bad_argument("HPUB requires the option headers in CONNECT"));
+            }
             Op::Publish(publish) => self.publish(&publish, run, server, batch),
             Op::Connect(options) => self.connect(options, server, batch)?,
             Op::Subscribe(subject, group, sid) => match self.subscribe(subject, group, sid, server, batch) {
@@ -166,15 +145,12 @@ impl Connection {
         Ok(())
     }
 
-    fn connect(&mut self, options: &str, server: &Server, batch: &mut Batch) -> Result<(), Refusal> {
-        let wrong = || Refusal::new(Code::BadCommand, "Parser Error: CONNECT takes a JSON object");
-        let given = serde_json::from_str(options).ok().filter(Value::is_object).ok_or_else(wrong)?;
-        let text = |name: &str| given[name].as_str().unwrap_or_default();
-        self.options = Options::of(&given);
+    fn connect(&mut self, options: &[u8], server: &Server, batch: &mut Batch) -> Result<(), Refusal> {
+        let identity = self.options.update(options)?;
         if !self.is_in {
             if self.check.is_none() {
-                let secret = if text("pass").is_empty() { text("auth_token") } else { text("pass") };
-                self.check = server.identify(&self.client, text("user"), secret, batch)?.map(Box::new);
+                let secret = if identity.pass.is_empty() { &identity.auth_token } else { &identity.pass };
+                self.check = server.identify(&self.client, &identity.user, secret, batch)?.map(Box::new);
             }
             if let Some(check) = &mut self.check {
                 let Some(checked) = check.poll(server, &self.client, batch) else {
@@ -183,9 +159,9 @@ impl Connection {
                 };
                 checked?;
             }
-            server.let_in(&mut self.caller, text("name"), batch)?;
+            server.let_in(&mut self.caller, &identity.name, batch)?;
             (self.check, self.is_in) = (None, true);
-            let agent = short_text(&[text("lang"), text("version")].join(" "), "client");
+            let agent = short_text(&[identity.lang, identity.version].join(" "), "client");
             agent
                 .into_iter()
                 .filter(|agent| !agent.is_empty())
@@ -218,11 +194,11 @@ impl Connection {
         server: &Server,
         batch: &mut Batch,
     ) -> Result<(), Refusal> {
-        let (pattern, max) = (SUBJECTS.pattern(subject)?, server.hub.limits.max_subscriptions);
         self.remove_ended(server, batch);
         if self.subs.contains_key(sid) {
             return Ok(());
         }
+        let (pattern, max) = (SUBJECTS.pattern(subject)?, server.hub.limits.max_subscriptions);
         if self.subs.len() >= max || sid.len() > MAX_ID_BYTES {
             let message =
                 format!("a client may have {max} subscriptions, with ids of up to {MAX_ID_BYTES} bytes");
@@ -314,7 +290,7 @@ impl Protocol for Connection {
                     used += if self.waits { 0 } else { length };
                     self.waits |= self.client.pending_commands() >= MAX_OPEN_QUESTIONS;
                 }
-                Err(error) => result = Err(Refusal::new(Code::BadCommand, error)),
+                Err(error) => result = Err(error),
             }
         }
         self.flush(&mut run, &server, batch);

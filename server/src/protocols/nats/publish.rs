@@ -35,7 +35,8 @@ impl Connection {
             && (!is_subject(subject) || subject.split('.').any(|token| matches!(token, "*" | ">")))
         {
             self.flush(run, server, batch);
-            return self.refuse("Invalid Publish Subject", batch);
+            // nats-server reports it, and processes the message all the same.
+            self.refuse("Invalid Publish Subject", batch);
         }
         match self.add(publish, run, server, batch) {
             Ok(()) if self.options.verbose => {
@@ -60,12 +61,22 @@ impl Connection {
     ) -> Result<(), Refusal> {
         let subject = publish.subject;
         let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
-        let draft = Message::from_bytes(publish.payload, read::headers(publish.headers)?, reply);
+        let draft =
+            Message::from_bytes(publish.payload, read::headers(publish.headers.unwrap_or_default())?, reply);
         // Checked early, so that an oversized message does not fail the rest of its run.
         check_size(draft.payload.get(), draft.headers.as_json(), &server.hub.limits)?;
         let is_alike = |first: &Message<'_>| first.reply.is_some() == draft.reply.is_some();
         if !run.takes(subject) || !run.drafts.first().is_some_and(is_alike) {
             self.flush(run, server, batch);
+            if subject.split('.').any(str::is_empty) {
+                // No subscription matches such a subject.
+                let reply = draft.reply.as_deref().filter(|_| self.options.no_responders);
+                if let Some(waiting) = reply.and_then(|reply| self.waiting(subject, reply, true, batch)) {
+                    batch.write(&self.client, 0, |out| waiting.push_nobody(out));
+                }
+                batch.ran_command();
+                return Ok(());
+            }
             if self.is_for_hub(subject, &draft, server, batch) {
                 batch.ran_command();
                 return Ok(());

@@ -1,17 +1,54 @@
 //! Finds the operations in the bytes of a NATS client. Pure; nothing is copied.
+//!
+//! It accepts and rejects what nats-server does (`tests/clients/compare_nats.py`). Either error closes the connection: the message
+//! of a `bad-command` is sent in `-ERR`, and that of a `bad-argument` is only recorded.
 
 use crate::translate::HeadersBuilder;
 use hubbub_shared::message::Headers;
-use hubbub_shared::refusal::Refusal;
+use hubbub_shared::refusal::{Code, Refusal};
+use serde_json::{Map, Value};
 
-/// Bytes of a line before its payload. nats-server's default.
-const MAX_LINE: usize = 4096;
+/// Bytes of an operation's arguments. nats-server's default for `max_control_line`.
+const MAX_ARGUMENTS: usize = 4096;
+/// Bytes of a control line, with room for the operation's name and white space.
+const MAX_LINE: usize = MAX_ARGUMENTS + 64;
+/// Digits of a number, as in nats-server.
+const MAX_DIGITS: usize = 9;
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Verb {
+    Pub,
+    Hpub,
+    Sub,
+    Unsub,
+    Ping,
+    Pong,
+    Connect,
+    Info,
+    Err,
+}
+
+/// The names of operations. A space stands for any blank; a name without one may be followed by anything.
+const VERBS: [(&str, Verb); 10] = [
+    ("PUB ", Verb::Pub),
+    ("HPUB ", Verb::Hpub),
+    ("SUB ", Verb::Sub),
+    ("UNSUB ", Verb::Unsub),
+    ("PING", Verb::Ping),
+    ("PONG", Verb::Pong),
+    ("+OK", Verb::Pong),
+    ("CONNECT", Verb::Connect),
+    ("INFO", Verb::Info),
+    ("-ERR ", Verb::Err),
+];
 
 /// What a client says.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Op<'a> {
     /// Its options, as JSON.
-    Connect(&'a str),
+    Connect(&'a [u8]),
     /// `PUB` and `HPUB`.
     Publish(Publish<'a>),
     /// The subject, the queue group, and the subscription's id.
@@ -31,16 +68,16 @@ pub struct Publish<'a> {
     pub subject: &'a str,
     /// Where replies go.
     pub reply: Option<&'a str>,
-    /// The block of headers, or nothing.
-    pub headers: &'a [u8],
+    /// The header block of an `HPUB`.
+    pub headers: Option<&'a [u8]>,
     /// The payload.
     pub payload: &'a [u8],
 }
 
 /// Reads the first operation, and returns it with its length; `None` if it is not complete. After an error, the next one
-/// cannot be found. Errors begin with nats-server's words, because libraries look for them.
+/// cannot be found.
 #[inline]
-pub fn read(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, &'static str> {
+pub fn read(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, Refusal> {
     match read_plain(bytes, max_payload) {
         None => read_any(bytes, max_payload),
         found => Ok(found),
@@ -60,62 +97,109 @@ fn read_plain(bytes: &[u8], max_payload: usize) -> Option<(Op<'_>, usize)> {
         rest = after;
     }
     let (payload, rest) = rest.strip_prefix(b"\r\n").filter(|_| length > 0)?.split_at_checked(length)?;
-    let publish = Publish { subject: std::str::from_utf8(subject).ok()?, reply: None, headers: &[], payload };
+    let publish =
+        Publish { subject: std::str::from_utf8(subject).ok()?, reply: None, headers: None, payload };
     Some((Op::Publish(publish), bytes.len() - rest.strip_prefix(b"\r\n")?.len()))
 }
 
-fn read_any(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, &'static str> {
+fn read_any(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, Refusal> {
+    let Some((verb, start)) = read_verb(bytes)? else { return Ok(None) };
+    let too_long = || Refusal::new(Code::BadCommand, "maximum control line exceeded");
     let Some(end) = memchr::memchr(b'\n', &bytes[..bytes.len().min(MAX_LINE)]) else {
-        return if bytes.len() < MAX_LINE { Ok(None) } else { Err("Maximum Control Line Exceeded") };
+        return if bytes.len() < MAX_LINE { Ok(None) } else { Err(too_long()) };
     };
-    let line = std::str::from_utf8(&bytes[..end]).map_err(|_| "Parser Error: a line must be UTF-8")?;
-    let mut words = line.split_ascii_whitespace();
-    let verb = words.next().unwrap_or("PONG");
-    let is = |name: &str| verb.eq_ignore_ascii_case(name);
-    if is("PUB") || is("HPUB") {
-        const USAGE: &str =
-            "Parser Error: expected PUB SUBJECT [REPLY] BYTES or HPUB SUBJECT [REPLY] HEADER_BYTES BYTES";
-        let mut size = || words.next_back().and_then(|word| word.parse::<usize>().ok()).ok_or(USAGE);
-        let (total, head) = (size()?, if is("HPUB") { size()? } else { 0 });
-        let (Some(subject), reply, None, true) = (words.next(), words.next(), words.next(), head <= total)
-        else {
-            return Err(USAGE);
-        };
-        if total > max_payload {
-            return Err("Maximum Payload Violation");
-        }
-        let Some((body, rest)) = bytes[end + 1..].split_at_checked(total) else { return Ok(None) };
-        let after = match rest {
-            [b'\r', b'\n', ..] => 2,
-            [b'\n', ..] => 1,
-            [] | [b'\r'] => return Ok(None),
-            _ => {
-                return Err("Parser Error: a payload must have the announced length, and a line end after it")
-            }
-        };
-        let (headers, payload) = body.split_at(head);
-        return Ok(Some((
-            Op::Publish(Publish { subject, reply, headers, payload }),
-            end + 1 + total + after,
-        )));
+    let line = &bytes[start..end];
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let arguments = &line[line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count()..];
+    if arguments.len() > MAX_ARGUMENTS {
+        return Err(too_long());
     }
-    const UNSUB: &str = "Parser Error: expected UNSUB ID [MESSAGES]";
-    let op = match [(); 4].map(|()| words.next()) {
-        _ if is("PING") => Op::Ping,
-        _ if is("PONG") || is("+OK") => Op::Pong,
-        [Some(subject), Some(sid), None, _] if is("SUB") => Op::Subscribe(subject, None, sid),
-        [Some(subject), group, Some(sid), None] if is("SUB") => Op::Subscribe(subject, group, sid),
-        _ if is("SUB") => return Err("Parser Error: expected SUB SUBJECT [GROUP] ID"),
-        [Some(sid), most, None, _] if is("UNSUB") => {
-            Op::Unsubscribe(sid, most.map_or(Ok(0), str::parse).map_err(|_| UNSUB)?)
+
+    let text = || {
+        let not_utf8 = |_| Refusal::new(Code::BadCommand, "Parser Error: a line must be UTF-8");
+        std::str::from_utf8(arguments).map_err(not_utf8)
+    };
+    let op = match verb {
+        Verb::Pub | Verb::Hpub => {
+            let publish = read_publish(text()?, verb == Verb::Hpub, &bytes[end + 1..], max_payload)?;
+            return Ok(publish.map(|(publish, length)| (Op::Publish(publish), end + 1 + length)));
         }
-        _ if is("UNSUB") => return Err(UNSUB),
-        _ => match line.split_at_checked("CONNECT".len()) {
-            Some((verb, options)) if verb.eq_ignore_ascii_case("CONNECT") => Op::Connect(options),
-            _ => return Err("Unknown Protocol Operation"),
+        Verb::Sub => match first_words(text()?) {
+            [Some(subject), Some(sid), None, _] => Op::Subscribe(subject, None, sid),
+            [Some(subject), group, Some(sid), None] => Op::Subscribe(subject, group, sid),
+            _ => return Err(Refusal::bad_argument("expected SUB SUBJECT [GROUP] ID")),
         },
+        Verb::Unsub => match first_words(text()?) {
+            // A limit that is not a number ends the subscription at once.
+            [Some(sid), limit, None, _] => Op::Unsubscribe(sid, limit.and_then(number).unwrap_or(0) as u64),
+            _ => return Err(Refusal::bad_argument("expected UNSUB ID [MESSAGES]")),
+        },
+        Verb::Ping => Op::Ping,
+        Verb::Pong => Op::Pong,
+        Verb::Connect => Op::Connect(arguments),
+        Verb::Info => json_object(arguments).map(|_| Op::Pong)?,
+        Verb::Err => return Err(Refusal::bad_argument("the client sent -ERR")),
     };
     Ok(Some((op, end + 1)))
+}
+
+/// Returns the operation that `bytes` start with, and the length of its name. Fails at the first byte that fits none.
+fn read_verb(bytes: &[u8]) -> Result<Option<(Verb, usize)>, Refusal> {
+    let normalize = |byte: u8| if byte == b'\t' { b' ' } else { byte.to_ascii_uppercase() };
+    let fits = |name: &str| name.bytes().zip(bytes).all(|(expected, byte)| expected == normalize(*byte));
+    let (name, verb) = VERBS.into_iter().find(|(name, _)| fits(name)).ok_or_else(unknown_operation)?;
+    Ok((bytes.len() >= name.len()).then_some((verb, name.len())))
+}
+
+/// Reads a `PUB` or `HPUB`. Returns it with the number of bytes that it takes of `rest`, which follows its control line.
+fn read_publish<'a>(
+    arguments: &'a str,
+    has_headers: bool,
+    rest: &'a [u8],
+    max_payload: usize,
+) -> Result<Option<(Publish<'a>, usize)>, Refusal> {
+    let usage = || {
+        Refusal::bad_argument("expected PUB SUBJECT [REPLY] BYTES or HPUB SUBJECT [REPLY] HEADER_BYTES BYTES")
+    };
+    let mut words = arguments.split(BLANKS).filter(|word| !word.is_empty());
+    let mut size = || words.next_back().and_then(number).ok_or_else(usage);
+    let (total, head) = (size()?, if has_headers { size()? } else { 0 });
+    let (Some(subject), reply, None, true) = (words.next(), words.next(), words.next(), head <= total) else {
+        return Err(usage());
+    };
+    if total > max_payload {
+        return Err(Refusal::new(Code::BadCommand, "Maximum Payload Violation"));
+    }
+
+    let Some((body, after)) = rest.split_at_checked(total) else { return Ok(None) };
+    match after {
+        [b'\r', b'\n', ..] => {}
+        [] | [b'\r'] => return Ok(None),
+        _ => return Err(unknown_operation()),
+    }
+    let (headers, payload) = body.split_at(head);
+    Ok(Some((Publish { subject, reply, headers: has_headers.then_some(headers), payload }, total + 2)))
+}
+
+/// Splits the arguments of `SUB` or `UNSUB`, in which a carriage return is a blank too.
+fn first_words(arguments: &str) -> [Option<&str>; 4] {
+    let mut words = arguments.split([' ', '\t', '\r']).filter(|word| !word.is_empty());
+    [(); 4].map(|()| words.next())
+}
+
+fn number(word: &str) -> Option<usize> {
+    let is_valid = word.len() <= MAX_DIGITS && word.bytes().all(|byte| byte.is_ascii_digit());
+    word.parse().ok().filter(|_| is_valid)
+}
+
+fn unknown_operation() -> Refusal {
+    Refusal::new(Code::BadCommand, "Unknown Protocol Operation")
+}
+
+/// Parses the argument of `CONNECT` or `INFO`. As in Go, `null` is an empty object, and invalid UTF-8 is replaced.
+pub fn json_object(json: &[u8]) -> Result<Map<String, Value>, Refusal> {
+    let object: Result<Option<_>, _> = serde_json::from_str(&String::from_utf8_lossy(json));
+    object.map(Option::unwrap_or_default).map_err(|_| Refusal::bad_argument("expected a JSON object"))
 }
 
 /// The header for what follows `NATS/1.0` in the first line.
@@ -154,7 +238,7 @@ mod tests {
 
         #[test]
         fn an_operation_does_not_depend_on_how_its_bytes_arrive(
-            text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|ü)( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"
+            text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|INFO|-ERR|PU|ü|)( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"
         ) {
             let (bytes, whole) = (text.as_bytes(), read(text.as_bytes(), 3));
             for cut in 0..bytes.len() {
