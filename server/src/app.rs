@@ -31,6 +31,7 @@ use futures::StreamExt;
 use hubbub_hub::{memory, Batch, Hub, Now, SysEvent};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
+use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -124,12 +125,18 @@ async fn serve(mut config: Config, started: Started, reload: Reload, now: Now) -
         rt::spawn(tls.clone().keep_current());
         let _ = server.cluster.tls.set(tls.clone());
     }
-    rt::spawn(watch_signals(signals, server.clone(), config.drain_deadline, reload));
+    let protocols = Protocols::new(&server, &config.web, &data_dir);
+    rt::spawn(watch_signals(
+        signals,
+        server.clone(),
+        config.drain_deadline,
+        reload,
+        protocols.lame_duck(&writer),
+    ));
     if config.until_stdin_ends {
         watch_stdin(server.clone(), config.drain_deadline)
             .context("cannot wait for the end of standard input")?;
     }
-    let protocols = Protocols::new(&server, &config.web, &data_dir);
     protocols
         .start(&writer, |name| serving.ports.get(name).map(|bound| reached(&config, *bound)))
         .await
@@ -377,8 +384,15 @@ fn signals() -> Vec<Signal> {
 }
 
 /// SIGHUP reads the configuration again, unless it comes because the terminal was closed. Of SIGTERM, SIGINT and that, the
-/// first asks for a drain, and the second ends the process. SIGUSR2 only ever asks for a drain.
-async fn watch_signals(mut signals: Signals, server: Arc<Server>, within: Duration, reload: Reload) {
+/// first asks for a drain, and the second ends the process. SIGUSR2 awaits `lame_duck`, and then asks for a drain.
+async fn watch_signals(
+    mut signals: Signals,
+    server: Arc<Server>,
+    within: Duration,
+    reload: Reload,
+    lame_duck: impl Future<Output = ()> + Send + 'static,
+) {
+    let mut lame_duck = Some(lame_duck);
     let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
     let (mut is_told, mut had_terminal) = (false, has_terminal());
     loop {
@@ -402,7 +416,18 @@ async fn watch_signals(mut signals: Signals, server: Arc<Server>, within: Durati
             );
             continue;
         }
-        if signal != Signal::Usr2 && std::mem::replace(&mut is_told, true) {
+        if signal == Signal::Usr2 {
+            if let Some(lame_duck) = lame_duck.take() {
+                log::info!("entering lame duck mode");
+                let server = server.clone();
+                rt::spawn(async move {
+                    lame_duck.await;
+                    server.ask_drain(within);
+                });
+            }
+            continue;
+        }
+        if std::mem::replace(&mut is_told, true) {
             log::warn!(signal:? = signal; "told twice to stop: ending at once");
             crate::logging::finish();
             std::process::exit(1);

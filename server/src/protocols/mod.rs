@@ -13,6 +13,7 @@ use crate::net::listener::{Detect, Port, Start};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
+use futures::future::BoxFuture;
 use http::{Http, Site};
 use hubbub_hub::{format, Batch, Format, Now};
 use hubbub_shared::refusal::Refusal;
@@ -84,6 +85,12 @@ impl Protocols {
     /// Saves what they write behind. Call it when all clients are closed.
     pub async fn flush(&self) {
         self.mqtt.flush().await;
+    }
+
+    /// Returns a future that gives NATS clients time to move to other servers, before a drain.
+    pub fn lame_duck(&self, writer: &Arc<Writer>) -> BoxFuture<'static, ()> {
+        let (nats, writer) = (self.nats.clone(), writer.clone());
+        Box::pin(async move { nats.lame_duck(&writer).await })
     }
 
     /// The server is about to send its clients away.

@@ -2,7 +2,7 @@
 
 use crate::PORTS;
 use hubbub_tests::brokers::Nats;
-use hubbub_tests::{hub, Cluster, Encoding, Hub};
+use hubbub_tests::{hub, Cluster, Encoding, Hub, Socket};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -96,4 +96,18 @@ fn built_in_services_do_not_answer_discovery_before_those_of_users() {
     service.say("SUB $SRV.> 1");
     assert_eq!(caller.say("PUB $SRV.PING _INBOX.a 0|"), "");
     assert!(caller.say("PUB $SRV.PING.fibonacci _INBOX.a 0|").contains("ping_response"));
+}
+
+#[test]
+fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
+    let mut hub = Hub::with(PORTS);
+    let mut client = Nats::to(&hub, "");
+    client.say(r#"CONNECT {"protocol":1}|SUB a 1"#);
+    hub.process().signal(Signal::USR2);
+    assert_eq!(client.next_info()["ldm"], true);
+
+    assert!(Socket::connect(hub.port("nats")).rest().is_empty());
+    assert_eq!(client.say("PUB a 1|x"), "MSG a 1 1|x");
+    drop(client);
+    assert!(hub.wait_end().success());
 }

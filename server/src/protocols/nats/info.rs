@@ -3,21 +3,30 @@
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
+use event_listener::Event;
 use hubbub_hub::{Batch, Client, Now};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// Libraries choose features by the version of nats-server. This one has what the hub has.
 const VERSION: &str = "2.10.0";
+
+/// How long clients may stay in lame duck mode. nats-server's default for `lame_duck_grace_period`.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// What all NATS connections share.
 pub struct Nats {
     pub(super) server: Arc<Server>,
     /// The clients that want to hear of changes, by their keys.
-    pub(super) listening: Mutex<HashMap<u64, Arc<Client>>>,
+    listening: Mutex<HashMap<u64, Arc<Client>>>,
+    /// Notified when one of them disconnects.
+    disconnected: Event,
+    is_lame_duck: AtomicBool,
     /// The ports of all servers, this one's first.
     addrs: Mutex<Vec<SocketAddr>>,
 }
@@ -48,7 +57,13 @@ struct Info<'a> {
 impl Nats {
     /// Without clients.
     pub fn new(server: &Arc<Server>) -> Arc<Nats> {
-        Arc::new(Nats { server: server.clone(), listening: Mutex::default(), addrs: Mutex::default() })
+        Arc::new(Nats {
+            server: server.clone(),
+            listening: Mutex::default(),
+            disconnected: Event::new(),
+            is_lame_duck: AtomicBool::new(false),
+            addrs: Mutex::default(),
+        })
     }
 
     /// Tells the other servers where clients reach this one, and keeps track of theirs.
@@ -77,6 +92,33 @@ impl Nats {
         }
     }
 
+    /// Announces lame duck mode and rejects new clients. Returns when the notified clients have left, or after the grace period.
+    pub async fn lame_duck(&self, writer: &Writer) {
+        self.is_lame_duck.store(true, Ordering::Relaxed);
+        let mut batch = Batch::new(Now::read());
+        self.tell_all(&mut batch);
+        writer.finish(batch).await;
+
+        let deadline = Instant::now() + GRACE_PERIOD;
+        loop {
+            let disconnected = self.disconnected.listen();
+            if self.listening.lock().is_empty() || rt::before(deadline, disconnected).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether lame duck mode has begun.
+    pub(super) fn is_lame_duck(&self) -> bool {
+        self.is_lame_duck.load(Ordering::Relaxed)
+    }
+
+    /// Stops sending `INFO` to a client that has disconnected.
+    pub(super) fn remove(&self, client: &Client) {
+        self.listening.lock().remove(&client.key);
+        self.disconnected.notify(usize::MAX);
+    }
+
     /// Tells all clients that want to hear of changes.
     pub fn tell_all(&self, batch: &mut Batch) {
         self.listening.lock().values().for_each(|client| self.tell(client, batch));
@@ -86,7 +128,7 @@ impl Nats {
     /// TLS began.
     pub(super) fn keep_telling(&self, client: &Arc<Client>, batch: &mut Batch) {
         self.listening.lock().insert(client.key, client.clone());
-        if self.addrs.lock().len() > 1 {
+        if self.is_lame_duck() || self.addrs.lock().len() > 1 {
             self.tell(client, batch);
         }
     }
@@ -94,7 +136,7 @@ impl Nats {
     /// Tells one client.
     pub(super) fn tell(&self, client: &Arc<Client>, batch: &mut Batch) {
         let Server { hub, cluster, access, .. } = &*self.server;
-        let (addrs, ldm) = (self.addrs.lock().clone(), cluster.is_leaving());
+        let (addrs, ldm) = (self.addrs.lock().clone(), cluster.is_leaving() || self.is_lame_duck());
         let client_ip = client.addr.ip().to_canonical();
         let is_reached =
             |addr: &SocketAddr| addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback());

@@ -39,6 +39,9 @@ const LOOK: usize = 16;
 pub fn start(nats: &Arc<Nats>) -> Start {
     let nats = nats.clone();
     Box::new(move |client, batch| {
+        if nats.is_lame_duck() {
+            nats.server.hub.close(client, Farewell::Sent(nats.server.hub.stops()), batch);
+        }
         nats.tell(client, batch);
         Box::new(Connection {
             nats: nats.clone(),
@@ -338,6 +341,6 @@ impl Protocol for Connection {
     }
 
     fn on_disconnect(&mut self, _: &'static str, _: &mut Batch) {
-        self.nats.listening.lock().remove(&self.client.key);
+        self.nats.remove(&self.client);
     }
 }
