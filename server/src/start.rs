@@ -194,7 +194,9 @@ fn serve_tls(
         }
     };
     let certificate = from_root(&files.certificate)?;
-    listener.tls = Some(Arc::new(net::tls::Tls::open(files, tls.is_required).context("cannot serve TLS")?));
+    listener.tls = Some(Arc::new(
+        net::tls::Tls::open(files, tls.is_required, tls.is_nats_first).context("cannot serve TLS")?,
+    ));
     Ok(certificate)
 }
 

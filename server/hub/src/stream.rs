@@ -46,7 +46,7 @@ pub trait Stream: Send + Sync {
         false
     }
 
-    /// Whether nobody on the way can read what is sent.
+    /// Returns whether a TLS handshake has completed.
     fn is_encrypted(&self) -> bool {
         false
     }

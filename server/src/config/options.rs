@@ -110,7 +110,7 @@ options! {
         "The room for files that are sent with messages, in the database. A user's oldest go first; 0 takes none";
     "tls" "WORDS" ["none"] (many)
         "self-signed makes a certificate and keeps it in the data folder; required refuses unencrypted clients from \
-         other machines. Separate both by a comma";
+         other machines; nats-first makes NATS clients begin with the TLS handshake. Separate several by commas";
     "tls-cert" "FILE" ["none"]
         "The certificate for clients that connect over TLS, in PEM form, with those of its authorities. Read again \
          when it changes";

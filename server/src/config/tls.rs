@@ -9,6 +9,7 @@ use std::path::PathBuf;
 /// The words of the option `tls`.
 const SELF_SIGNED: &str = "self-signed";
 const REQUIRED: &str = "required";
+const NATS_FIRST: &str = "nats-first";
 
 /// How clients may connect over TLS.
 #[derive(Debug, Clone, PartialEq)]
@@ -19,6 +20,8 @@ pub struct Tls {
     pub client_ca: Option<PathBuf>,
     /// Whether clients of other machines must use TLS.
     pub is_required: bool,
+    /// Whether NATS clients begin with the TLS handshake, instead of waiting for `INFO`.
+    pub is_nats_first: bool,
 }
 
 impl Stage {
@@ -32,6 +35,7 @@ impl Stage {
         let key = self.take_path("tls-key");
         let client_ca = self.take_path("tls-client-ca");
         let (is_self_signed, is_required) = (words.contains(&SELF_SIGNED), words.contains(&REQUIRED));
+        let is_nats_first = words.contains(&NATS_FIRST);
         if is_self_signed && certificate.is_some() {
             self.refuse(
                 "tls",
@@ -42,7 +46,9 @@ impl Stage {
             self.refuse("tls-key", "its certificate is missing: add --tls-cert FILE".into());
         }
         if certificate.is_none() && !is_self_signed {
-            for (name, is_given) in [("tls-client-ca", client_ca.is_some()), ("tls", is_required)] {
+            for (name, is_given) in
+                [("tls-client-ca", client_ca.is_some()), ("tls", is_required || is_nats_first)]
+            {
                 if is_given {
                     self.refuse(
                         name,
@@ -58,15 +64,17 @@ impl Stage {
             certificate,
             client_ca: client_ca.clone(),
         });
-        Some(Tls { files, client_ca, is_required })
+        Some(Tls { files, client_ca, is_required, is_nats_first })
     }
 }
 
 fn words(text: &str) -> Parsed<Vec<&'static str>> {
     let mut found = Vec::new();
     for word in text.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "none") {
-        let known = [SELF_SIGNED, REQUIRED].into_iter().find(|known| *known == word);
-        found.push(known.ok_or_else(|| format!("{}: self-signed, required, or both", quote(word)))?);
+        let known = [SELF_SIGNED, REQUIRED, NATS_FIRST].into_iter().find(|known| *known == word);
+        found.push(known.ok_or_else(|| {
+            format!("{}: self-signed, required, nats-first, or several of them", quote(word))
+        })?);
     }
     Ok(found)
 }

@@ -35,6 +35,8 @@ pub struct Tls {
     files: Files,
     /// Whether clients of other machines must use it.
     pub is_required: bool,
+    /// Whether the NATS port sends `INFO` only after the handshake.
+    pub is_nats_first: bool,
     /// For new connections, with the certificate's fingerprint. Each connection keeps its own.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
     version: Version,
@@ -42,14 +44,14 @@ pub struct Tls {
 
 impl Tls {
     /// Reads the certificate.
-    pub fn open(files: Files, is_required: bool) -> anyhow::Result<Tls> {
+    pub fn open(files: Files, is_required: bool, is_nats_first: bool) -> anyhow::Result<Tls> {
         let version = files.version();
         let Loaded { config, fingerprint, warning } = files.load()?;
         if let Some(warning) = warning {
             log::warn!("{warning}");
         }
         let current = Mutex::new((Arc::new(config), fingerprint));
-        Ok(Tls { files, is_required, current, version })
+        Ok(Tls { files, is_required, is_nats_first, current, version })
     }
 
     /// The fingerprint of the certificate.
@@ -187,7 +189,7 @@ impl Stream for Detecting {
     }
 
     fn is_encrypted(&self) -> bool {
-        self.session().is_some()
+        self.session().is_some_and(|session| !session.lock().tls.is_handshaking())
     }
 
     fn peer_identity(&self) -> Option<(String, u64)> {

@@ -155,7 +155,7 @@ impl Nats {
             client_ip,
             // Some libraries send their password only then.
             auth_required: access.has_accounts() || !access.may_something(None, None),
-            tls_required: cluster.tls.get().is_some_and(|tls| tls.is_required),
+            tls_required: cluster.tls.get().is_some_and(|tls| tls.is_required || tls.is_nats_first),
             tls_available: cluster.tls.get().is_some(),
             connect_urls: addrs.iter().copied().skip(usize::from(ldm)).filter(is_reached).collect(),
             ldm,

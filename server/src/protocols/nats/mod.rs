@@ -35,19 +35,23 @@ const MAX_PINGS: u8 = 2;
 /// The work of looking at one subscription, in the batch's unit. A guess.
 const LOOK: usize = 16;
 
-/// Starts the connections of a port. The server speaks first.
+/// Starts the connections of a port. The server speaks first, unless `--tls nats-first` is set.
 pub fn start(nats: &Arc<Nats>) -> Start {
     let nats = nats.clone();
     Box::new(move |client, batch| {
         if nats.is_lame_duck() {
             nats.server.hub.close(client, Farewell::Sent(nats.server.hub.stops()), batch);
         }
-        nats.tell(client, batch);
+        let awaits_tls = nats.server.cluster.tls.get().is_some_and(|tls| tls.is_nats_first);
+        if !awaits_tls {
+            nats.tell(client, batch);
+        }
         Box::new(Connection {
             nats: nats.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
             options: Options::default(),
+            awaits_tls,
             check: None,
             is_in: false,
             subs: HashMap::new(),
@@ -69,6 +73,8 @@ struct Connection {
     client: Arc<Client>,
     caller: Caller,
     options: Options,
+    /// Whether `INFO` is withheld until the TLS handshake has completed.
+    awaits_tls: bool,
     /// A password that is being checked.
     check: Option<Box<Check>>,
     is_in: bool,
@@ -277,6 +283,9 @@ fn is_subject(subject: &str) -> bool {
 impl Protocol for Connection {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
         let (unread, server, mut used) = (input.unread(), self.nats.server.clone(), 0);
+        if std::mem::take(&mut self.awaits_tls) {
+            self.nats.tell(&self.client, batch);
+        }
         self.caller.refresh();
         self.waits = false;
         self.remove_ended(&server, batch);
@@ -315,7 +324,8 @@ impl Protocol for Connection {
     }
 
     fn has_work(&self) -> bool {
-        self.waits || !self.ongoing.is_none() || self.has_ended.load(Ordering::Acquire)
+        let owes_info = self.awaits_tls && self.client.stream().is_some_and(|stream| stream.is_encrypted());
+        owes_info || self.waits || !self.ongoing.is_none() || self.has_ended.load(Ordering::Acquire)
     }
 
     fn sends_long_units(&self) -> bool {
