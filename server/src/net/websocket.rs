@@ -25,6 +25,23 @@ pub fn push_binary(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     push_unless_empty(Data::Binary, out, write);
 }
 
+/// Splits an encoded binary frame in two, to replace the start of its payload.
+///
+/// `rewrite` gets the payload, appends the new start, and returns the offset of the unchanged rest. This function appends that
+/// as a frame, then the header for the rest, and returns the offset of the rest in `frame`.
+pub fn rewrite_binary(
+    frame: &[u8],
+    out: &mut Vec<u8>,
+    rewrite: impl FnOnce(&[u8], &mut Vec<u8>) -> usize,
+) -> usize {
+    let mut cursor = Cursor::new(frame);
+    let (header, _) = FrameHeader::parse(&mut cursor).ok().flatten().expect("the hub has encoded the frame");
+    let mut rest = cursor.position() as usize;
+    push_binary(out, |out| rest += rewrite(&frame[rest..], out));
+    header.format((frame.len() - rest) as u64, out).expect("a vector grows");
+    rest
+}
+
 fn push_unless_empty(kind: Data, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     push_frame(OpCode::Data(kind), out, write);

@@ -42,7 +42,8 @@ impl Protocols {
         });
         let files = attachments.clone().filter(|_| web.files > 0);
         let mqtt = mqtt::Mqtt::new(server);
-        let sockets = vec![("mqtt", mqtt::start(&mqtt, true))];
+        let nats = nats::Nats::new(server);
+        let sockets = vec![("mqtt", mqtt::start(&mqtt, true)), ("nats", nats::start(&nats, true))];
         let site = Site {
             server: server.clone(),
             web: web.clone(),
@@ -57,7 +58,7 @@ impl Protocols {
             site: site.into(),
             attachments,
             mqtt,
-            nats: nats::Nats::new(server),
+            nats,
         }
     }
 
@@ -120,7 +121,7 @@ impl Protocols {
         let (format, start): (&'static Format, Start) = match name {
             "http" => (&http::UNDECIDED, Box::new(move |client, _| Box::new(Http::new(&site, client)))),
             "mqtt" => (&mqtt::UNDECIDED, mqtt::start(&self.mqtt, false)),
-            "nats" => (&nats::FORMAT, nats::start(&self.nats)),
+            "nats" => (&nats::FORMAT, nats::start(&self.nats, false)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };
         Some(Port { format, detect: Vec::new(), start: admitted(&self.server, start) })

@@ -2,6 +2,7 @@
 
 use crate::PORTS;
 use hubbub_tests::brokers::Nats;
+use hubbub_tests::others::python;
 use hubbub_tests::{hub, Cluster, Encoding, Hub, Socket};
 use rustix::process::Signal;
 use serde_json::json;
@@ -110,4 +111,17 @@ fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
     assert_eq!(client.say("PUB a 1|x"), "MSG a 1 1|x");
     drop(client);
     assert!(hub.wait_end().success());
+}
+
+#[test]
+fn clients_connect_over_a_websocket_and_with_the_tls_handshake_first() {
+    let data = tempfile::tempdir().unwrap();
+    let hub =
+        hub::builder().args(PORTS).args(["--tls", "self-signed,nats-first"]).data_dir(data.path()).start();
+    let ports = [hub.addr(), hub.port("nats")].map(|addr| addr.port().to_string());
+    let certificate = data.path().join("tls-cert.pem");
+    if let Some(script) = python("nats_transports.py", &[&ports[0], &ports[1], certificate.to_str().unwrap()])
+    {
+        script.finish().ok();
+    }
 }

@@ -1,5 +1,6 @@
 //! What a server tells NATS clients about itself and the others: first when they connect, and again when that changes.
 
+use super::subscription::{is_framed, send};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
@@ -136,7 +137,10 @@ impl Nats {
     /// Tells one client.
     pub(super) fn tell(&self, client: &Arc<Client>, batch: &mut Batch) {
         let Server { hub, cluster, access, .. } = &*self.server;
-        let (addrs, ldm) = (self.addrs.lock().clone(), cluster.is_leaving() || self.is_lame_duck());
+        let ldm = cluster.is_leaving() || self.is_lame_duck();
+        // The addresses and the TLS settings are those of the NATS port.
+        let addrs = if is_framed(client) { Vec::new() } else { self.addrs.lock().clone() };
+        let tls = cluster.tls.get().filter(|_| !is_framed(client));
         let client_ip = client.addr.ip().to_canonical();
         let is_reached =
             |addr: &SocketAddr| addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback());
@@ -155,12 +159,12 @@ impl Nats {
             client_ip,
             // Some libraries send their password only then.
             auth_required: access.has_accounts() || !access.may_something(None, None),
-            tls_required: cluster.tls.get().is_some_and(|tls| tls.is_required || tls.is_nats_first),
-            tls_available: cluster.tls.get().is_some(),
+            tls_required: tls.is_some_and(|tls| tls.is_required || tls.is_nats_first),
+            tls_available: tls.is_some(),
             connect_urls: addrs.iter().copied().skip(usize::from(ldm)).filter(is_reached).collect(),
             ldm,
         };
-        batch.write(client, 0, |out| {
+        send(client, 0, batch, |out| {
             out.extend_from_slice(b"INFO ");
             serde_json::to_writer(&mut *out, &info).expect("plain fields serialize to JSON");
             out.extend_from_slice(b"\r\n");

@@ -26,7 +26,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use subscription::Sub;
+use subscription::{send, Sub, FRAMED};
 use write::{push_error, violation};
 
 /// A silent client gets a ping after this time, and is closed when it has missed so many. nats-server's defaults.
@@ -35,14 +35,17 @@ const MAX_PINGS: u8 = 2;
 /// The work of looking at one subscription, in the batch's unit. A guess.
 const LOOK: usize = 16;
 
-/// Starts the connections of a port. The server speaks first, unless `--tls nats-first` is set.
-pub fn start(nats: &Arc<Nats>) -> Start {
+/// Starts the connections of a port, or of WebSockets. The server speaks first, unless `--tls nats-first` is set.
+pub fn start(nats: &Arc<Nats>, is_websocket: bool) -> Start {
     let nats = nats.clone();
     Box::new(move |client, batch| {
+        if is_websocket {
+            client.begin_stream(&FRAMED);
+        }
         if nats.is_lame_duck() {
             nats.server.hub.close(client, Farewell::Sent(nats.server.hub.stops()), batch);
         }
-        let awaits_tls = nats.server.cluster.tls.get().is_some_and(|tls| tls.is_nats_first);
+        let awaits_tls = !is_websocket && nats.server.cluster.tls.get().is_some_and(|tls| tls.is_nats_first);
         if !awaits_tls {
             nats.tell(client, batch);
         }
@@ -98,7 +101,7 @@ struct Connection {
 
 impl Connection {
     fn say(&self, line: &[u8], batch: &mut Batch) {
-        batch.write(&self.client, 0, |out| out.extend_from_slice(line));
+        send(&self.client, 0, batch, |out| out.extend_from_slice(line));
     }
 
     #[inline]
@@ -110,7 +113,7 @@ impl Connection {
 
     fn refuse(&self, error: &str, batch: &mut Batch) {
         self.nats.server.hub.counters.refusals.add(1);
-        batch.write(&self.client, 0, |out| push_error(error, out));
+        send(&self.client, 0, batch, |out| push_error(error, out));
     }
 
     /// Runs one operation. An error ends the connection.

@@ -2,6 +2,7 @@
 
 use super::read::{self, Publish};
 use super::services::{Waiting, ABOUT, DISCOVERY, ERROR, NO_JETSTREAM, RESPOND};
+use super::subscription::send;
 use super::write::violation;
 use super::{is_subject, Connection, LOOK};
 use crate::operations::{self, Call, NewRequest, Run, Server};
@@ -72,7 +73,7 @@ impl Connection {
                 // No subscription matches such a subject.
                 let reply = draft.reply.as_deref().filter(|_| self.options.no_responders);
                 if let Some(waiting) = reply.and_then(|reply| self.waiting(subject, reply, true, batch)) {
-                    batch.write(&self.client, 0, |out| waiting.push_nobody(out));
+                    send(&self.client, 0, batch, |out| waiting.push_nobody(out));
                 }
                 batch.ran_command();
                 return Ok(());
@@ -122,7 +123,7 @@ impl Connection {
         }
         let Some(waiting) = self.waiting(subject, reply, true, batch) else { return false };
         if is_jetstream {
-            batch.write(&self.client, 1, |out| waiting.push(Ok(Payload::Text(NO_JETSTREAM)), out));
+            send(&self.client, 1, batch, |out| waiting.push(Ok(Payload::Text(NO_JETSTREAM)), out));
             return true;
         }
         let id = waiting.to_id();
@@ -177,7 +178,7 @@ impl Connection {
             for reply in run.drafts.iter().map_while(|draft| draft.reply.as_deref()) {
                 match self.waiting(&run.name, reply, is_unheard, batch) {
                     Some(waiting) if is_discovery => self.list_services(&waiting.to_id(), server, batch),
-                    Some(waiting) => drop(batch.write(&self.client, 0, |out| waiting.push_nobody(out))),
+                    Some(waiting) => send(&self.client, 0, batch, |out| waiting.push_nobody(out)),
                     None => {}
                 }
             }

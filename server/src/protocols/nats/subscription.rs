@@ -3,6 +3,7 @@
 use super::services::{Waiting, RESPOND};
 use super::write::{bare_payload, push_around, push_closing, push_error, push_message, push_own, violation};
 use crate::access::ReadFilter;
+use crate::net::websocket::{push_binary, rewrite_binary};
 use crate::translate::SUBJECTS;
 use hubbub_hub::format::Verbatim;
 use hubbub_hub::{Batch, ChannelFilter, Client, Format, Handler, Take};
@@ -14,9 +15,7 @@ use std::sync::Arc;
 
 /// How NATS clients are written to. The number is twice the subscription's id, and one more if the client knows headers.
 pub static FORMAT: Format = Format {
-    message: |message, number, out| {
-        push_message(message, itoa::Buffer::new().format(number / 2), number % 2 == 1, out)
-    },
+    message: push_numbered,
     verbatim: Some(Verbatim {
         payload: bare_payload,
         around: |message, number, length, out| {
@@ -25,6 +24,28 @@ pub static FORMAT: Format = Format {
     }),
     ..Format::replies_only("nats", push)
 };
+
+/// The same in WebSocket frames.
+pub static FRAMED: Format = Format {
+    message: |message, number, out| push_binary(out, |out| push_numbered(message, number, out)),
+    ..Format::replies_only("nats", |what, out| push_binary(out, |out| push(what, out)))
+};
+
+/// Returns whether a client is connected over a WebSocket.
+pub fn is_framed(client: &Client) -> bool {
+    *client.format() == FRAMED
+}
+
+/// Queues what `write` appends, which contains this many messages. A client on a WebSocket gets it in a frame.
+#[inline]
+pub fn send(client: &Arc<Client>, messages: u64, batch: &mut Batch, write: impl FnOnce(&mut Vec<u8>)) {
+    batch.write(client, messages, |out| if is_framed(client) { push_binary(out, write) } else { write(out) });
+}
+
+#[inline]
+fn push_numbered(message: &MessageRef<'_>, number: u64, out: &mut Vec<u8>) {
+    push_message(message, itoa::Buffer::new().format(number / 2), number % 2 == 1, out);
+}
 
 fn push(what: &Out<'_>, out: &mut Vec<u8>) {
     let waiting = |id| serde_json::from_str::<Waiting>(id).into_iter();
@@ -95,7 +116,7 @@ impl Handler for Sub {
         if let Some(sid) = self.numeric {
             return Take::First(count, 2 * u64::from(sid) + u64::from(self.takes_headers));
         }
-        batch.write(&self.client, count as u64, |out| {
+        send(&self.client, count as u64, batch, |out| {
             messages
                 .take(count)
                 .for_each(|message| push_message(&message, &self.sid, self.takes_headers, out));
@@ -109,11 +130,18 @@ impl Handler for Sub {
 
     /// Replaces the subscription id, the third word of `MSG` and `HMSG`.
     fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
-        let mut spaces = memchr::memchr_iter(b' ', template).skip(1);
-        let (before, after) = spaces.next().zip(spaces.next()).expect("a message has four words or more");
-        out.extend_from_slice(&template[..=before]);
-        out.extend_from_slice(self.sid.as_bytes());
-        after
+        let rewrite = |message: &[u8], out: &mut Vec<u8>| {
+            let mut spaces = memchr::memchr_iter(b' ', message).skip(1);
+            let (before, after) = spaces.next().zip(spaces.next()).expect("a message has four words or more");
+            out.extend_from_slice(&message[..=before]);
+            out.extend_from_slice(self.sid.as_bytes());
+            after
+        };
+        if is_framed(&self.client) {
+            rewrite_binary(template, out, rewrite)
+        } else {
+            rewrite(template, out)
+        }
     }
 
     fn filter(&self) -> Option<&dyn ChannelFilter> {
