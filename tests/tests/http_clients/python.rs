@@ -113,3 +113,13 @@ fn httpx_sse_receives_events() {
     hub.client(Encoding::Text).ask("publish ops from a terminal").ok();
     assert!(events.must_line().ends_with("from a terminal"));
 }
+
+#[test]
+fn every_response_matches_the_openapi_document() {
+    // `drain` and `shutdown` each stop a hub.
+    let hubs = [(); 2].map(|()| Hub::start());
+    let args: Vec<_> = hubs.iter().flat_map(|hub| [hub.addr().to_string(), hub.token().to_owned()]).collect();
+    if let Some(script) = python("openapi.py", &args.iter().map(String::as_str).collect::<Vec<_>>()) {
+        script.finish().ok();
+    }
+}

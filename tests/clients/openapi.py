@@ -1,0 +1,207 @@
+"""Validates /openapi.json, calls every operation in it, and validates each request and response against its schema.
+
+Arguments: the address and the operator token of two hubs, both of which it stops. An undocumented key is an error.
+"""
+
+import json
+import socket
+import sys
+import time
+
+import httpx
+from jsonschema import Draft202012Validator
+from openapi_spec_validator import OpenAPIV31SpecValidator
+from websockets.sync.client import connect
+
+ADDRESS, TOKEN, SECOND_ADDRESS, SECOND_TOKEN = sys.argv[1:]
+
+
+def client(address, secret, user=""):
+    return httpx.Client(base_url=f"http://{address}", auth=(user, secret), timeout=None, trust_env=False)
+
+
+ADMIN = client(ADDRESS, TOKEN)
+DOCUMENT = ADMIN.get("/openapi.json").json()
+OpenAPIV31SpecValidator(DOCUMENT).validate()
+
+OPERATIONS = {
+    operation["operationId"]: (method, path, operation)
+    for path, item in DOCUMENT["paths"].items()
+    for method, operation in item.items()
+    if method != "parameters"
+}
+CALLED, SEEN = set(), set()
+for name, schema in DOCUMENT["components"]["schemas"].items():
+    assert schema["description"], name
+    assert all(field["description"] for field in schema.get("properties", {}).values()), name
+    if schema.get("type") == "object":
+        schema.setdefault("additionalProperties", False)
+
+
+def validate(value, schema):
+    validator = Draft202012Validator({**schema, "components": DOCUMENT["components"]})
+    validator.validate(value)
+    record(value, schema, validator)
+    return value
+
+
+def record(value, schema, validator):
+    """Adds the names of the schemas that a valid value exercises to SEEN."""
+    if "$ref" in schema:
+        name = schema["$ref"].rsplit("/", 1)[1]
+        SEEN.add(name)
+        schema = DOCUMENT["components"]["schemas"][name]
+    for branch in schema.get("anyOf", []):
+        if validator.evolve(schema=branch).is_valid(value):
+            record(value, branch, validator)
+    if isinstance(value, list):
+        for item in value:
+            record(item, schema.get("items", {}), validator)
+    if isinstance(value, dict):
+        for key, item in value.items():
+            record(item, schema.get("properties", {}).get(key, {}), validator)
+
+
+def call(id, via=ADMIN, status=200, path={}, **request):
+    """Calls an operation, and returns its validated response: a JSON value, a list of events, or text."""
+    method, template, operation = OPERATIONS[id]
+    if "json" in request:
+        validate(request["json"], operation["requestBody"]["content"]["application/json"]["schema"])
+    response = via.request(method, template.format(channel="ops", sequence_id="s1", **path), **request)
+    assert response.status_code == status, (id, response.text)
+
+    if status == 200:
+        CALLED.add(id)
+    content = (operation["responses"]["200"] if status == 200 else DOCUMENT["components"]["responses"]["Error"])["content"]
+    if "*/*" in content:
+        return response.text
+    media_type = response.headers["content-type"].split(";")[0]
+    schema, lines = content[media_type]["schema"], response.text.splitlines()
+    if media_type == "application/json":
+        return validate(response.json(), schema)
+    if media_type == "text/plain":
+        return validate(response.text, schema)
+    if media_type == "text/event-stream":
+        lines = [line.removeprefix("data: ") for line in lines if line.startswith("data: ")]
+    return [validate(json.loads(line), schema) for line in lines]
+
+
+def command(verb, /, via=ADMIN, **arguments):
+    return call(verb, via, json=arguments)
+
+
+def query(verb, /, **arguments):
+    call(f"{verb}_get", params=arguments)
+    return command(verb, **arguments)
+
+
+def until(condition):
+    while not (result := condition()):
+        time.sleep(0.01)
+    return result
+
+
+def tcp(first, expected):
+    """Opens a connection to the client port, sends bytes, and reads until the expected ones have arrived."""
+    connection, received = socket.create_connection(ADDRESS.split(":")), b""
+    connection.sendall(first)
+    while expected not in received:
+        received += (more := connection.recv(4096))
+        assert more, received
+    return connection
+
+
+def ntfy_api():
+    file = call("upload", params={"for": "ops", "filename": "a.txt"}, content="a file")["attachment"]
+    assert call("download", path={"name": file["url"].rsplit("/", 1)[1]}) == "a file"
+    headers = {
+        "Title": "t",
+        "Priority": "5",
+        "Tags": "a,b",
+        "Click": "https://example.org",
+        "Icon": "https://example.org/i.png",
+        "Markdown": "yes",
+        "Actions": "http, Close, https://example.org, method=PUT, headers.a=b, body=x; broadcast, B, intent=i, extras.a=b; copy, C, v",
+    }
+    assert len(call("put", headers=headers, content="all fields")["actions"]) == 3
+    assert call("post", headers={"Filename": "b.txt"}, content="attached")["attachment"]
+    assert call("post", params={"up": "1"}, content=b"\xff")["encoding"] == "base64"
+    call("post", headers={"At": "1h"}, content="later")
+    call("post_json", json={"topic": "ops", "message": "as JSON"})
+    call("trigger", params={"message": "by GET"})
+    for id in ("replace", "clear", "retract", "auth", "health", "version", "account_get"):
+        call(id)
+
+    poll = {"poll": "1", "scheduled": "1"}
+    for id in ("subscribe_json", "subscribe_sse"):
+        assert {event["event"] for event in call(id, params=poll)} >= {"message", "message_clear", "message_delete"}
+    assert "all fields" in call("subscribe_raw", params=poll)
+    schema = OPERATIONS["subscribe_ws"][2]["responses"]["101"]["content"]["application/json"]["schema"]
+    with connect(f"ws://{ADDRESS}/ops/ws?since=all", open_timeout=None, proxy=None) as websocket:
+        assert [validate(json.loads(websocket.recv()), schema)["event"] for _ in range(2)] == ["open", "message"]
+    CALLED.add("subscribe_ws")
+
+    assert call("history", status=400, json={"channel": "a..b"})["code"] == 40009
+
+
+def channels():
+    command("create", channel="jobs", keep="1d", topic="work")
+    assert query("topic", channel="jobs")["set_by"]
+    with tcp(b"name bob\nsubscribe jobs group=workers ack=on\nping\n", b"pong"):
+        command("publish", channel="jobs", data={"n": 1}, headers={"a": "b"}, reply="answers")
+        command("msg", to="bob", data="hi")
+        query("whois", name="bob")
+        assert query("who", channel="jobs")["clients"] and query("groups")["groups"]
+        command("group", action="retry", group="workers", channel="jobs")
+        command("kick", name="bob")
+    until(lambda: query("clients", state="closed")["clients"])
+    command("group", action="delete", group="workers", channel="jobs")
+
+    command("import", messages=query("history", channel="jobs")["messages"])
+    scheduled = command("schedule", channel="jobs", key="k", at="1h", data="x", headers={"a": "b"}, reply="answers")
+    assert query("schedules")["schedules"] and query("channels")["channels"]
+    command("cancel", schedule_id=scheduled["id"])
+    command("delete", channel="jobs")
+
+
+def mqtt():
+    # MQTT 3.1.1: CONNECT with a persistent session, and a retained PUBLISH with QoS 1, up to its PUBACK.
+    packets = b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01c" + b"\x33\x06\0\x01r\0\x01x"
+    tcp(packets, b"\x40\x02\0\x01").close()
+    until(lambda: query("retained")["retained"])
+    command("unretain", channel="r")
+    command("discard", session_id=until(lambda: query("sessions")["sessions"])[0]["id"])
+
+
+def server():
+    for verb in ("help", "ip", "ping", "servers", "services", "stats", "welcome"):
+        query(verb)
+    query("reverse", text="ab")
+    command("request", service="echo", data=[1])
+
+
+def accounts():
+    command("account", action="add", name="root", role="admin")
+    command("account", action="add", name="ann", password="correct-horse")
+    command("allow", who="ann", subject=">", access="read-write")
+    command("deny", who="ann", subject="secret")
+    ann = client(ADDRESS, "correct-horse", user="ann")
+    restricted = command("token", action="create", of="ann", expires="1d", can="read=ops")
+    call("account_token", ann, json={"label": "phone"})
+    command("password", ann, password="battery-staple")
+    command("ban", whom="192.0.2.1", reason="spam", **{"for": "1h"})
+    assert all(query("access").values())
+    assert query("access", who="ann", right="read", subject="ops")["allowed"]
+    command("unban", whom="192.0.2.1")
+    command("token", action="delete", of=restricted["id"])
+
+
+for part in (ntfy_api, channels, mqtt, server, accounts):
+    part()
+command("drain")
+command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))
+
+assert CALLED == OPERATIONS.keys(), f"not called: {OPERATIONS.keys() - CALLED}"
+# Only a hub on PostgreSQL, or with a failing database, reports its store.
+unseen = DOCUMENT["components"]["schemas"].keys() - SEEN - {"StoreInfo"}
+assert not unseen, f"no response has exercised {unseen}"
