@@ -125,3 +125,26 @@ fn clients_connect_over_a_websocket_and_with_the_tls_handshake_first() {
         script.finish().ok();
     }
 }
+
+#[test]
+fn nkeys_and_jwts_do_not_log_in() {
+    let hub = Hub::with(PORTS);
+    let mut operator = hub.operator();
+    operator.ask("account add root role=admin").ok();
+    operator.ask("deny everyone >").ok();
+
+    let mut client = Nats { socket: Socket::connect(hub.port("nats")), info: json!(null) };
+    assert!(client.next_info().get("nonce").is_none());
+    client.socket.send("CONNECT {\"nkey\":\"U\",\"jwt\":\"j\",\"sig\":\"s\"}\r\n");
+    assert_eq!(client.lines(1), "-ERR 'Authorization Violation'");
+}
+
+#[test]
+fn a_slow_client_is_closed_at_the_queue_limit() {
+    let hub = Hub::with(PORTS);
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::to(&hub, ""));
+    subscriber.say("SUB a 1");
+    let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));
+    // The kernel buffers some megabytes too. nats-server would queue 64 MiB.
+    assert!((0..60).any(|_| publisher.say(&message).is_empty() && hub.stat("slow_consumers") == 1));
+}
