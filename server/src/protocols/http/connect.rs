@@ -4,7 +4,7 @@
 use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
-use crate::net::connection::{Input, Protocol};
+use crate::net::connection::{Input, Protocol, CLOSED_BY_CLIENT};
 use crate::net::websocket::{push_pong, push_text, Close, Decoder, Received};
 use crate::operations::{Caller, Server};
 use hubbub_hub::quota::Lease;
@@ -216,7 +216,7 @@ impl Protocol for Connect {
     fn on_disconnect(&mut self, reason: &'static str, batch: &mut Batch) {
         self.inner.on_disconnect(reason, batch);
         if self.is_over {
-            self.server.hub.close(&self.client, Farewell::Left("closed by client"), batch);
+            self.server.hub.close(&self.client, Farewell::Left(CLOSED_BY_CLIENT), batch);
         }
     }
 

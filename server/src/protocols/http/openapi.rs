@@ -4,7 +4,7 @@
 use super::commands::{is_question, offered};
 use super::files::Uploaded;
 use super::ntfy::account::{Account, Authorized, Health, Stats, Version};
-use super::ntfy::message::Event;
+use super::ntfy::message::JsonEvent;
 use super::ntfy::stream::{self, KINDS};
 use super::problem::ErrorBody;
 use super::response::JSON;
@@ -167,24 +167,24 @@ impl Builder {
             ("POST /{channel}", "post", "publish a message, as ntfy does"),
             ("PUT /{channel}/{sequence_id}", "replace", "publish a message that replaces a notification"),
         ] {
-            let operation = self.add_json::<Event<'_>>(route, id, summary);
+            let operation = self.add_json::<JsonEvent<'_>>(route, id, summary);
             operation["parameters"] = headers.clone();
             operation["requestBody"] = json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
         }
 
-        self.add_json::<Event<'_>>("POST /", "post_json", "publish a message that is given as JSON")
+        self.add_json::<JsonEvent<'_>>("POST /", "post_json", "publish a message that is given as JSON")
             ["requestBody"] = json_object("`topic`, `message`, and the other fields of ntfy's API.");
-        self.add_json::<Event<'_>>(
+        self.add_json::<JsonEvent<'_>>(
             "GET /{channel}/publish",
             "trigger",
             "publish a message without a request body",
         )["parameters"] = json!([parameter("query", "message", "The payload.")]);
-        self.add_json::<Event<'_>>(
+        self.add_json::<JsonEvent<'_>>(
             "PUT /{channel}/{sequence_id}/clear",
             "clear",
             "mark a notification as read",
         );
-        self.add_json::<Event<'_>>("DELETE /{channel}/{sequence_id}", "retract", "delete a notification");
+        self.add_json::<JsonEvent<'_>>("DELETE /{channel}/{sequence_id}", "retract", "delete a notification");
     }
 
     fn add_files(&mut self) {
@@ -203,7 +203,7 @@ impl Builder {
     /// OpenAPI 3.1 cannot describe a sequence of items, so the schema is that of one event.
     fn add_stream(&mut self, kind: &stream::Kind) {
         let media_type = kind.media_type.split(';').next().unwrap_or_default();
-        let event = self.schema::<Event<'_>>();
+        let event = self.schema::<JsonEvent<'_>>();
         let (status, description, media_type, schema) = match kind.name {
             "ws" => ("101", "A WebSocket with one event in each message.", JSON, event),
             "sse" => ("200", "Server-sent events, with one event in each `data` field.", media_type, event),

@@ -21,7 +21,8 @@ pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
 
 /// A message, or another event of a stream, in ntfy's format.
 #[derive(Serialize, JsonSchema)]
-pub struct Event<'a> {
+#[schemars(rename = "Event")]
+pub struct JsonEvent<'a> {
     /// The value of `since` that resumes a stream after this event. That of `gap` and `error` precedes all messages.
     id: MessageId,
     /// When the message was or will be published, or when the event occurred, in Unix seconds.
@@ -105,7 +106,7 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let time = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default().timestamp();
     let headers = Headers::trusted(message.headers);
     let content = Content::of_message(message.channel, &headers, message.payload);
-    push_json(&Event { id: message.id.unwrap_or_default(), time, content }, out);
+    push_json(&JsonEvent { id: message.id.unwrap_or_default(), time, content }, out);
 }
 
 /// Returns the time of an id, in milliseconds since the Unix epoch. The id clock may be ahead of the wall clock.
@@ -113,14 +114,40 @@ pub fn wall_ms(id: MessageId) -> i64 {
     id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
 
-/// Appends an event of a stream, such as `open`. Its id is a cursor, which may be older than the event.
-pub fn push_event(id: MessageId, event: &str, topic: &str, out: &mut Vec<u8>) {
-    push_now(id, Content { event, topic, ..Content::default() }, out);
+/// An event of a stream that is not a message.
+#[derive(Clone, Copy)]
+pub struct Event<'a> {
+    /// Its type, such as `open`.
+    pub name: &'a str,
+    /// Where a client resumes. It may be older than the event.
+    pub cursor: Option<MessageId>,
+    /// The topics of the stream.
+    pub topics: &'a str,
+    /// Why messages are missing.
+    pub warning: Option<&'a str>,
 }
 
-/// Appends an event that reports missing messages. Its id precedes all others, so a client that resumes from it skips nothing.
-pub fn push_warning(event: &str, text: &str, out: &mut Vec<u8>) {
-    push_now(MessageId::default(), Content { event, message: Some(text.into()), ..Content::default() }, out);
+impl<'a> Event<'a> {
+    /// Creates an event from which a client can resume.
+    pub fn at(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
+        Event { name, cursor: Some(cursor), topics, warning: None }
+    }
+
+    /// Creates an event that reports missing messages.
+    pub fn warning(name: &'a str, text: &'a str) -> Event<'a> {
+        Event { name, cursor: None, topics: "", warning: Some(text) }
+    }
+
+    /// Appends it. Without a cursor, its id precedes all others, so a client that resumes from it skips nothing.
+    pub fn push(self, out: &mut Vec<u8>) {
+        let content = Content {
+            event: self.name,
+            topic: self.topics,
+            message: self.warning.map(Into::into),
+            ..Content::default()
+        };
+        push_now(self.cursor.unwrap_or_default(), content, out);
+    }
 }
 
 /// Appends the start of a message: its id, and when it was or will be published.
@@ -139,7 +166,7 @@ pub fn push_about(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out:
 }
 
 fn push_now(id: MessageId, content: Content<'_>, out: &mut Vec<u8>) {
-    push_json(&Event { id, time: hubbub_hub::Now::read().unix_ms / 1000, content }, out);
+    push_json(&JsonEvent { id, time: hubbub_hub::Now::read().unix_ms / 1000, content }, out);
 }
 
 fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {

@@ -4,8 +4,8 @@
 use super::super::problem::Problem;
 use super::super::request::Request;
 use super::filter::{passes, Filtered};
-use super::message::{control_event, push_event, push_message, push_warning};
-use crate::net::connection::{Input, Protocol};
+use super::message::{control_event, push_message, Event};
+use crate::net::connection::{Input, Protocol, CLOSED_BY_CLIENT};
 use crate::net::websocket::{self, Received};
 use crate::operations::{follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Now, Subscription};
@@ -31,11 +31,11 @@ pub struct Kind {
     pub media_type: &'static str,
     format: Format,
     /// Appends an event that is not a message.
-    event: fn(MessageId, &str, &str, &mut Vec<u8>),
+    event: fn(Event<'_>, &mut Vec<u8>),
 }
 
 macro_rules! stream_format {
-    ($name:literal, $message:expr, $event:expr, $warning:expr) => {
+    ($name:literal, $message:expr, $event:expr) => {
         Format {
             name: $name,
             message: |message, number, out| {
@@ -46,10 +46,10 @@ macro_rules! stream_format {
             push: |what, out| match what {
                 // The subscription is known on all servers.
                 Out::Ok(Some(_), Reply::Subscribed(reply)) => {
-                    $event(reply.id.unwrap_or_default(), "open", &reply.channels.join(","), out);
+                    $event(Event::at(reply.id.unwrap_or_default(), "open", &reply.channels.join(",")), out);
                 }
-                Out::Notice("gap", text) => $warning("gap", text, out),
-                Out::Error(_, refusal) => $warning("error", &refusal.message, out),
+                Out::Notice("gap", text) => $event(Event::warning("gap", text), out),
+                Out::Error(_, refusal) => $event(Event::warning("error", &refusal.message), out),
                 _ => {}
             },
             run: None,
@@ -67,25 +67,25 @@ pub static KINDS: [Kind; 4] = [
     Kind {
         name: "json",
         media_type: "application/x-ndjson; charset=utf-8",
-        format: stream_format!("json-stream", push_line, line_event, line_warning),
+        format: stream_format!("json-stream", push_line, line_event),
         event: line_event,
     },
     Kind {
         name: "sse",
         media_type: "text/event-stream; charset=utf-8",
-        format: stream_format!("event-stream", push_sse, sse_event, sse_warning),
+        format: stream_format!("event-stream", push_sse, sse_event),
         event: sse_event,
     },
     Kind {
         name: "raw",
         media_type: "text/plain; charset=utf-8",
-        format: stream_format!("text-stream", push_raw, raw_event, raw_warning),
+        format: stream_format!("text-stream", push_raw, raw_event),
         event: raw_event,
     },
     Kind {
         name: "ws",
         media_type: "",
-        format: stream_format!("websocket", push_frame, frame_event, frame_warning),
+        format: stream_format!("websocket", push_frame, frame_event),
         event: frame_event,
     },
 ];
@@ -95,13 +95,8 @@ fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-fn line_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
-    push_event(id, event, topics, out);
-    out.push(b'\n');
-}
-
-fn line_warning(event: &str, text: &str, out: &mut Vec<u8>) {
-    push_warning(event, text, out);
+fn line_event(event: Event<'_>, out: &mut Vec<u8>) {
+    event.push(out);
     out.push(b'\n');
 }
 
@@ -114,16 +109,13 @@ fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\n\n");
 }
 
-fn sse_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("id: {id}\nevent: {event}\ndata: ").as_bytes());
-    push_event(id, event, topics, out);
-    out.extend_from_slice(b"\n\n");
-}
-
-/// It has no `id` field, so that a browser keeps its cursor.
-fn sse_warning(event: &str, text: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("event: {event}\ndata: ").as_bytes());
-    push_warning(event, text, out);
+/// Without the field `id`, a browser keeps its cursor.
+fn sse_event(event: Event<'_>, out: &mut Vec<u8>) {
+    if let Some(cursor) = event.cursor {
+        out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
+    }
+    out.extend_from_slice(format!("event: {}\ndata: ", event.name).as_bytes());
+    event.push(out);
     out.extend_from_slice(b"\n\n");
 }
 
@@ -135,26 +127,22 @@ fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-fn raw_event(_: MessageId, _: &str, _: &str, out: &mut Vec<u8>) {
-    out.push(b'\n');
+/// Omits warnings, because any text would pass for a message.
+fn raw_event(event: Event<'_>, out: &mut Vec<u8>) {
+    if event.warning.is_none() {
+        out.push(b'\n');
+    }
 }
-
-/// Any text would pass for a message.
-fn raw_warning(_: &str, _: &str, _: &mut Vec<u8>) {}
 
 fn push_frame(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     websocket::push_text(out, |out| push_message(message, out));
 }
 
-fn frame_event(id: MessageId, event: &str, topics: &str, out: &mut Vec<u8>) {
-    match event {
+fn frame_event(event: Event<'_>, out: &mut Vec<u8>) {
+    match event.name {
         "keepalive" => websocket::push_ping(out),
-        _ => websocket::push_text(out, |out| push_event(id, event, topics, out)),
+        _ => websocket::push_text(out, |out| event.push(out)),
     }
-}
-
-fn frame_warning(event: &str, text: &str, out: &mut Vec<u8>) {
-    websocket::push_text(out, |out| push_warning(event, text, out));
 }
 
 /// A client that receives a stream.
@@ -274,7 +262,7 @@ impl Subscribe {
         client.begin_stream(&kind.format);
         if let Some(start) = start.filter(|_| !is_poll) {
             // A browser that is cut off before it has a message begins there again.
-            batch.write(client, 0, |out| (kind.event)(start.id(), "open", &topics, out));
+            batch.write(client, 0, |out| (kind.event)(Event::at(start.id(), "open", &topics), out));
         }
 
         // The reply to a subscription without older messages is the event `open`.
@@ -415,7 +403,7 @@ impl Protocol for Stream {
         }
         self.awaits_pong = self.kind.name == "ws";
         let id = self.server.hub.channels.history.next_id(batch.now.unix_ms, 1);
-        batch.write(&self.client, 0, |out| (self.kind.event)(id, "keepalive", &self.topics, out));
+        batch.write(&self.client, 0, |out| (self.kind.event)(Event::at(id, "keepalive", &self.topics), out));
         self.last_sign = batch.now.instant;
     }
 
@@ -424,7 +412,7 @@ impl Protocol for Stream {
         if self.kind.name == "ws" && self.is_poll && self.is_over && !self.decoder.is_closed() {
             websocket::Close::NORMAL.send_last(&self.client);
         }
-        let reason = if self.is_over { "closed by client" } else { reason };
+        let reason = if self.is_over { CLOSED_BY_CLIENT } else { reason };
         self.server.hub.close(&self.client, Farewell::Left(reason), batch);
     }
 }
