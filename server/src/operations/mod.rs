@@ -47,7 +47,7 @@ pub use metadata::ChannelUpdate;
 pub use ongoing::Ongoing;
 pub use publish::{publish_one, Grant, Messages, Receipt};
 pub use replay::{check_database, Start};
-pub use schedules::{cancel_notification, parse_due, schedule_notification, scheduled_in};
+pub use schedules::{cancel_notification, parse_due, schedule_notification, scheduled_in, Due};
 pub use server::DEFAULT_DRAIN;
 pub use slow::{ClientTask, Slow};
 

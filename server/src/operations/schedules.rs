@@ -21,19 +21,29 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// When a scheduled message is to be published.
+#[derive(Debug, Clone, Copy)]
+pub struct Due {
+    /// In milliseconds since the Unix epoch.
+    at_ms: i64,
+    /// How long from now, if the time was given that way.
+    delay: Option<Duration>,
+}
+
 pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
-    put(call, false)
+    let due = parse_due(&call.command.required("at")?, call.batch.now.unix_ms)?;
+    put(call, due, false)
 }
 
 /// Runs a `schedule` command for ntfy. A message without a key gets the schedule's id as its header `sequence`, so that the
 /// id in the reply also names the published notification.
-pub fn schedule_notification(call: Call<'_>) -> Result<Outcome> {
+pub fn schedule_notification(call: Call<'_>, due: Due) -> Result<Outcome> {
     super::check_rights(&call)?;
     super::check_quotas(&call)?;
-    put(call, true)
+    put(call, due, true)
 }
 
-fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
+fn put(call: Call<'_>, Due { at_ms, delay }: Due, adds_sequence: bool) -> Result<Outcome> {
     let Call { server, caller, command, batch } = call;
     let (client, now_ms) = (caller.client()?, batch.now.unix_ms);
     let name = command.required("channel")?;
@@ -43,7 +53,6 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
         return Err(Refusal::new(Code::NotAllowed, message));
     }
     caller.may(Right::Write, Kind::Channel, channel, &server.access)?;
-    let (at_ms, delay) = parse_due(&command.required("at")?, now_ms)?;
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
@@ -86,11 +95,11 @@ fn put(call: Call<'_>, adds_sequence: bool) -> Result<Outcome> {
     })
 }
 
-/// Parses a due time, in milliseconds since the Unix epoch. Also returns the delay if the time is relative.
+/// Parses a due time: a duration, RFC 3339, Unix seconds, or words such as `tomorrow, 10am`.
 ///
 /// # Errors
 /// `bad-argument` if the text is not a time, or the time is past or too far ahead.
-pub fn parse_due(text: &str, now_ms: i64) -> Result<(i64, Option<Duration>)> {
+pub fn parse_due(text: &str, now_ms: i64) -> Result<Due> {
     let wrong = |why: String| Err(Refusal::bad_argument(why));
     let delay = duration::parse(text).ok();
     let relative = delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
@@ -109,7 +118,7 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<(i64, Option<Duration>)> {
     if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
         return wrong("a message can be scheduled up to a year ahead".to_owned());
     }
-    Ok((due_ms, delay))
+    Ok(Due { at_ms: due_ms, delay })
 }
 
 /// Checks that a principal's token is still valid at `due_ms`. The schedules of a login session outlive it.

@@ -363,7 +363,7 @@ impl Session {
         request: &Request<'_>,
         body: &Bytes,
     ) -> Result<Response, Problem> {
-        let Publication { channel, text, mut headers, at, file, reply } = publication;
+        let Publication { channel, text, mut headers, due, file, reply } = publication;
         let is_prepaid = file.is_some();
         if let Some((name, _)) = file {
             let channel = self.site.server.authorize(&self.caller, &channel, Now::read())?.name().to_owned();
@@ -380,20 +380,20 @@ impl Session {
             let arguments = [
                 ("channel", Some(Value::Text(&channel))),
                 ("key", key.as_deref().map(Value::Text)),
-                ("at", at.as_deref().map(Value::Text)),
                 ("data", Some(Value::Text(&text))),
                 ("headers", headers.as_json().map(Value::Json)),
             ];
             let command =
-                ntfy_command(if at.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
+                ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
             if is_prepaid {
                 // It was charged before the file was written. The next batch restores the rate limiter.
                 caller.rate = None;
             }
-            if at.is_some() {
-                operations::schedule_notification(Call { server, caller, command: &command, batch })
-            } else {
-                operations::publish_one(server, caller, &command, batch)
+            match due {
+                Some(due) => {
+                    operations::schedule_notification(Call { server, caller, command: &command, batch }, due)
+                }
+                None => operations::publish_one(server, caller, &command, batch),
             }
         })
         .await

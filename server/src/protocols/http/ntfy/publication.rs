@@ -5,7 +5,7 @@ use super::super::problem::Problem;
 use super::super::request::{check_json_size, is_yes, Request};
 use super::template::{self, Fields, Job};
 use super::{actions, json, message};
-use crate::operations::parse_due;
+use crate::operations::{parse_due, Due};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_hub::Now;
 use hubbub_shared::encoding::lossy;
@@ -32,7 +32,7 @@ pub struct Publication<'a> {
     /// Its headers.
     pub headers: Headers<'static>,
     /// When to publish it, if not now.
-    pub at: Option<String>,
+    pub due: Option<Due>,
     /// What the response says instead of repeating the message, if its sender speaks another protocol.
     pub reply: Option<&'static str>,
     /// A file that belongs to it, with its name.
@@ -260,8 +260,8 @@ fn build<'a>(
         set("sequence", check_sequence(&sequence)?);
     }
     if let Some(at) = get("delay") {
-        parse_due(&at, Now::read().unix_ms).map_err(|refusal| Problem::new(40004, refusal.message))?;
-        publication.at = Some(at.into_owned());
+        let due = parse_due(&at, Now::read().unix_ms);
+        publication.due = Some(due.map_err(|refusal| Problem::new(40004, refusal.message))?);
     }
 
     let message = get("message").map(Cow::into_owned);
