@@ -8,6 +8,7 @@ use crate::principal::Principal;
 use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
 use crate::stream::Stream;
 use crate::time::{seconds, Now, Stamp};
+use crossbeam_utils::atomic::AtomicCell;
 use futures::task::AtomicWaker;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::names::{ClientName, Pattern};
@@ -58,8 +59,8 @@ pub struct Client {
     /// The format until the client's protocol is known.
     first_format: &'static Format,
     format: OnceLock<&'static Format>,
-    /// The format of what follows, once an HTTP connection is a stream of messages.
-    stream_format: OnceLock<&'static Format>,
+    /// The format while an HTTP connection is a stream of messages.
+    stream_format: AtomicCell<Option<&'static Format>>,
     /// Whether it wants the ids of messages.
     wants_ids: AtomicBool,
     /// Whether direct messages are for the person's other connections only.
@@ -314,7 +315,7 @@ impl Client {
             pipe: OnceLock::new(),
             first_format,
             format: OnceLock::new(),
-            stream_format: OnceLock::new(),
+            stream_format: AtomicCell::new(None),
             wants_ids: AtomicBool::new(false),
             refuses_direct: AtomicBool::new(false),
             direct_allowed: AtomicBool::new(true),
@@ -349,14 +350,14 @@ impl Client {
     /// Returns whether it is an HTTP connection between two requests.
     pub fn is_idle_http(&self) -> bool {
         self.pipe.get().is_some_and(|pipe| !pipe.is_detached())
-            && self.stream_format.get().is_none()
+            && self.stream_format.load().is_none()
             && !self.is_waiting()
     }
 
     /// The format in which it is written to.
     #[inline]
     pub fn format(&self) -> &'static Format {
-        let format = self.stream_format.get().or(self.format.get()).copied().unwrap_or(self.first_format);
+        let format = self.stream_format.load().or(self.format.get().copied()).unwrap_or(self.first_format);
         match format.with_ids {
             Some(with_ids) if self.wants_ids.load(Ordering::Relaxed) => with_ids,
             _ => format,
@@ -401,9 +402,14 @@ impl Client {
         let _ = self.format.set(format);
     }
 
-    /// Changes the format for good, because the connection receives messages from now on and not replies.
+    /// Changes the format, because the connection receives messages from now on and not replies.
     pub fn begin_stream(&self, format: &'static Format) {
-        let _ = self.stream_format.set(format);
+        self.stream_format.store(Some(format));
+    }
+
+    /// Reverts [`Client::begin_stream`]. The client must have no subscriptions.
+    pub fn end_stream(&self) {
+        self.stream_format.store(None);
     }
 
     /// Appends something for the client, in its format.

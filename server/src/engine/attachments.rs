@@ -7,12 +7,12 @@ use bytes::Bytes;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{ClockMonitor, Now};
 use hubbub_shared::refusal::{Code, Refusal};
-use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK};
+use hubbub_store::repository::attachment::{self, NewAttachment};
 use hubbub_store::{repository, Error, Sql};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use hubbub_store::repository::attachment::Stored;
+pub use hubbub_store::repository::attachment::{Stored, CHUNK};
 
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;

@@ -370,10 +370,7 @@ impl Connection {
     /// Charges the input buffer to the client's memory quota, and closes the connection if that is used up.
     fn charge_input(&mut self, batch: &mut Batch) {
         self.client.admission.lock().input = Lease::default();
-        if self.unread.capacity() <= UNCHARGED_INPUT {
-            return;
-        }
-        match self.client.lease_memory(self.unread.capacity()) {
+        match lease_input(&self.client, self.unread.capacity()) {
             Ok(lease) => self.client.admission.lock().input = lease,
             Err(refusal) => {
                 self.unread = Vec::new();
@@ -515,6 +512,15 @@ impl Connection {
         })
         .await;
     }
+}
+
+/// Charges a buffer of `bytes` to a client's memory quota, unless it is no larger than one read. Fails with `too-many` if the quota
+/// is used up.
+pub fn lease_input(client: &Client, bytes: usize) -> Result<Lease, Refusal> {
+    if bytes <= UNCHARGED_INPUT {
+        return Ok(Lease::default());
+    }
+    client.lease_memory(bytes)
 }
 
 /// Returns why a connection has ended, or `None` if the read can be retried. Audits a rejected client certificate.

@@ -76,6 +76,14 @@ impl Server {
         self.assign(client, client.login().as_deref(), now)
     }
 
+    /// Reverts [`Server::admit_public`], if it was called.
+    pub fn end_public(&self, client: &Arc<Client>) {
+        let was_public = std::mem::take(&mut client.admission.lock().is_public);
+        if was_public {
+            self.reassign(client, Instant::now());
+        }
+    }
+
     /// Fails with `too-many` while a connection is anonymous and its address is over quota.
     #[inline]
     pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use super::context::{gather, in_parts, moment, when_known, Asker, Call, Caller, Outcome, Result};
 use super::groups::{self, terms};
-use super::replay::{Replay, Start};
+use super::replay::{replay, ReplayMode, Start};
 use super::{transfer, Server};
 use crate::cluster::lists::{self, LOOK};
 use crate::cluster::questions::Question;
@@ -10,7 +10,7 @@ use hubbub_hub::{is_servers_own, Batch, Client, Since, Subscription, Terms};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::command::Command;
 use hubbub_shared::cursor::Cursor;
-use hubbub_shared::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES, MAX_REPLAYED_PATTERNS};
+use hubbub_shared::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES};
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::{channel_str, is_inbox, quote, ClientName, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
@@ -212,21 +212,13 @@ impl super::Server {
         batch: &mut Batch,
     ) -> Result<Outcome> {
         let asker = Asker { server: self, caller, id, batch };
-        let Some(since) = since else {
-            let client = caller.client()?;
-            self.subscribe(client, &new, asker.batch)?;
-            let reply = subscribed(new.iter().map(|new| &new.pattern), client, self, asker.batch);
-            return when_known(asker, reply);
-        };
-        if new.iter().filter(|new| new.pattern.is_wild()).count() > MAX_REPLAYED_PATTERNS {
-            let message = format!(
-                "since works with at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
-            );
-            return Err(Refusal::new(Code::TooMany, message));
+        if let Some(since) = since {
+            return replay(asker, new, since, ReplayMode::Follow);
         }
-        let mut replay = Replay::new(new, since, self);
-        let begun = replay.resume(Asker { server: self, caller, id, batch: &mut *asker.batch });
-        begun.unwrap_or_else(|| Ok(Outcome::Unfinished(Box::new(move |asker| replay.resume(asker)))))
+        let client = caller.client()?;
+        self.subscribe(client, &new, asker.batch)?;
+        let reply = subscribed(new.iter().map(|new| &new.pattern), client, self, asker.batch);
+        when_known(asker, reply)
     }
 }
 

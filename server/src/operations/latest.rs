@@ -1,7 +1,7 @@
 //! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
 
 use super::context::{later, Asker, Outcome, Result};
-use super::replay::{deliver, Start};
+use super::replay::{deliver, replay, ReplayMode, Start};
 use crate::cluster::lists;
 use crate::store;
 use hubbub_hub::{Since, Subscription};
@@ -10,11 +10,11 @@ use hubbub_shared::event::Message;
 use hubbub_store::repository::history;
 use hubbub_store::Range;
 
-/// Sends the latest message of each channel in `new`, oldest first, and then all later ones. Wildcards have no latest message.
+/// Sends the latest message of each channel in `new`, oldest first, and then replays all later ones. Wildcards have no latest message.
 ///
 /// # Errors
 /// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be read.
-pub fn follow_latest(asker: Asker<'_>, new: Vec<Subscription>) -> Result<Outcome> {
+pub fn replay_latest(asker: Asker<'_>, new: Vec<Subscription>, mode: ReplayMode) -> Result<Outcome> {
     let (server, client) = (asker.server, asker.caller.client()?.clone());
     server.may_subscribe(&client, &new)?;
     let position = Some(server.hub.channels.tail.lock().position());
@@ -63,12 +63,6 @@ pub fn follow_latest(asker: Asker<'_>, new: Vec<Subscription>) -> Result<Outcome
         for (message, subscription) in latest {
             deliver(message, None, subscription.number, &client, &asker.server.hub, asker.batch);
         }
-        asker.server.follow(
-            asker.caller,
-            asker.id,
-            new,
-            Some(Start::Exactly(Cursor { id: cursor, position })),
-            asker.batch,
-        )
+        replay(asker, new, Start::Exactly(Cursor { id: cursor, position }), mode)
     })
 }

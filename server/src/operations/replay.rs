@@ -2,13 +2,13 @@
 //!
 //! A replay reads pages from the database and from the memory of all servers until there are no more. Then it subscribes with a
 //! [`ReplayBuffer`], and reads once more. Each message is now in a page, in the buffer, or in both. Finally it flushes the buffer
-//! and removes it from the subscription.
+//! and removes it from the subscription. A poll ends before it would subscribe.
 //!
 //! Durable messages are read by their position, up to the one that this server has delivered. The others are read by their ids,
 //! which are only approximately ordered across servers.
 
 use super::channels::subscribed;
-use super::context::{Asker, Caller, Outcome, Result};
+use super::context::{in_parts, Asker, Caller, Outcome, Result};
 use super::durable::is_shared;
 use super::memory_pages::MemoryPages;
 use super::Server;
@@ -23,8 +23,10 @@ use hubbub_hub::{is_servers_own, memory, Batch, Client, Handler, Hub, Stamp, Sub
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::encoding::{MessageRef, Out};
 use hubbub_shared::event::Message;
+use hubbub_shared::limits::MAX_REPLAYED_PATTERNS;
 use hubbub_shared::message_id::MessageId;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::history;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -69,9 +71,35 @@ impl Start {
     }
 }
 
+/// What follows the older messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplayMode {
+    /// The reply to the subscription, and live messages.
+    Follow,
+    /// Nothing. The client is never subscribed.
+    Poll,
+}
+
+/// Sends the caller the messages since `start`, for subscriptions that it does not have yet.
+///
+/// # Errors
+/// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read all channels, and `storage` if
+/// durable messages cannot be read.
+pub fn replay(asker: Asker<'_>, new: Vec<Subscription>, start: Start, mode: ReplayMode) -> Result<Outcome> {
+    if new.iter().filter(|new| new.pattern.is_wild()).count() > MAX_REPLAYED_PATTERNS {
+        let message = format!(
+            "since works with at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
+        );
+        return Err(Refusal::new(Code::TooMany, message));
+    }
+    let mut replay = Replay::new(new, start, mode, asker.server);
+    in_parts(asker, move |asker| replay.resume(asker))
+}
+
 /// A subscription that is catching up.
-pub struct Replay {
+struct Replay {
     subscriptions: Vec<Subscription>,
+    mode: ReplayMode,
     start: Start,
     /// What the client has received, while the retention may pass it without a notice having been sent.
     unchecked: Option<Cursor>,
@@ -101,8 +129,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Prepares a replay for subscriptions that the client does not have yet.
-    pub fn new(subscriptions: Vec<Subscription>, start: Start, server: &Server) -> Replay {
+    fn new(subscriptions: Vec<Subscription>, start: Start, mode: ReplayMode, server: &Server) -> Replay {
         let (hub, id) = (&server.hub, start.id());
         let is_foreign = id.position().is_none() && id.server != hub.channels.history.id(0).server;
         let is_from_elsewhere =
@@ -121,6 +148,7 @@ impl Replay {
         };
         Replay {
             subscriptions,
+            mode,
             start,
             unchecked: if let Start::After(cursor) = start { Some(cursor) } else { None },
             has_skew,
@@ -141,7 +169,7 @@ impl Replay {
     }
 
     /// Continues the replay. Returns the reply at its end, and `None` if it has to wait or to yield.
-    pub fn resume(&mut self, mut asker: Asker<'_>) -> Option<Result<Outcome>> {
+    fn resume(&mut self, mut asker: Asker<'_>) -> Option<Result<Outcome>> {
         let client = asker.caller.client.clone()?;
         // Rights may have changed in the meantime.
         let done = asker
@@ -191,6 +219,9 @@ impl Replay {
 
                 if !self.is_lagging && self.head.is_some_and(|head| self.delivered < head) {
                     hub.channels.tail.request_read();
+                } else if page.until.is_none() && self.mode == ReplayMode::Poll {
+                    self.report_missing(client, hub, asker.batch);
+                    return Ok(Some(Outcome::Later));
                 } else if page.until.is_none()
                     && self.buffer.is_some()
                     && self.go_live(client, hub, asker.batch)
@@ -327,14 +358,18 @@ impl Replay {
             };
             hub.channels.remove_handler(client, &subscription.pattern, flush);
         }
+        self.report_missing(client, hub, batch);
+        true
+    }
 
+    /// Sends the notice `gap` if a server or the database has not answered.
+    fn report_missing(&self, client: &Arc<Client>, hub: &Hub, batch: &mut Batch) {
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
             let notice =
                 format!("{} did not answer; its earlier messages may be missing", missing.join(", "));
             hub.tell(client, &Out::Notice("gap", &notice), 0, batch);
         }
-        true
     }
 
     /// Sends a message, unless the client has it. Returns whether it was sent.

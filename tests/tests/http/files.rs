@@ -8,7 +8,7 @@ use serde_json::json;
 fn fetched(hub: &Hub, url: &str) -> (String, Vec<u8>) {
     let path = &url[url.find("/file/").expect("an address of the hub")..];
     let mut socket = hub.socket();
-    socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"));
     (head(&mut socket), socket.rest())
 }
 

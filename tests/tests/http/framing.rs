@@ -1,7 +1,7 @@
 //! HTTP/1.1 itself: framing, persistent connections, `HEAD` and content codings.
 
 use hubbub_tests::http::{self, ask_on, head};
-use hubbub_tests::{Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, Socket};
 use std::io::Read;
 
 #[test]
@@ -38,11 +38,56 @@ fn streams_are_chunked_except_for_http_10() {
     hub.http("POST /ops", &[], "one").ok();
     let poll = |version: &str| {
         let mut socket = hub.socket();
-        socket.send(format!("GET /ops/raw?poll=1 HTTP/{version}\r\nHost: localhost\r\n\r\n"));
+        socket.send(format!(
+            "GET /ops/raw?poll=1 HTTP/{version}\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+        ));
         String::from_utf8(socket.rest()).expect("text")
     };
     assert!(poll("1.1").ends_with("\r\n\r\n4\r\none\n\r\n0\r\n\r\n"), "{}", poll("1.1"));
     assert!(poll("1.0").ends_with("\r\n\r\none\n"), "{}", poll("1.0"));
+}
+
+/// Reads a chunked response, and leaves the connection usable.
+fn read_chunked(socket: &mut Socket) -> String {
+    let head: Vec<_> =
+        std::iter::repeat_with(|| socket.must_line()).take_while(|line| line != "\r").collect();
+    assert!(head[0].contains("200 OK") && !head.concat().contains("close"), "{head:?}");
+    let mut body = Vec::new();
+    loop {
+        let size = usize::from_str_radix(socket.must_line().trim(), 16).expect("the size of a chunk");
+        body.extend(&socket.bytes(size + 2)[..size]);
+        if size == 0 {
+            return String::from_utf8(body).expect("text");
+        }
+    }
+}
+
+#[test]
+fn polls_and_downloads_keep_the_connection_alive() {
+    let hub = Hub::start();
+    let (text, content) = ("t".repeat(30_000), "c".repeat(600_000));
+    let sent = hub.http("PUT /files", &[], &content).ok();
+    let name = sent["attachment"]["url"].as_str().expect("a url").rsplit('/').next().expect("a name");
+    // More than the buffers of a stream hold.
+    for _ in 0..20 {
+        hub.http("POST /ops", &[], &text).ok();
+    }
+
+    // The second round is that of a proxy.
+    let mut socket = hub.socket();
+    for (round, header) in ["Accept: */*", "X-Forwarded-For: 192.0.2.1"].into_iter().enumerate() {
+        let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n");
+        let paths =
+            ["/ops/raw?poll=1", &format!("/file/{name}"), "/none/json?poll=1", "/file/none", "/v1/ping"];
+        socket.send(paths.map(get).concat());
+        assert!(read_chunked(&mut socket) == format!("{text}\n").repeat(20 + round));
+        assert!(http::read(&mut socket).body == content);
+        assert_eq!(read_chunked(&mut socket), "");
+        assert_eq!([0; 2].map(|_| http::read(&mut socket).status), [404, 200]);
+
+        // A poll leaves no subscription.
+        assert_eq!(ask_on(&mut socket, "POST /ops", &[header], &text).ok()["message"], text);
+    }
 }
 
 #[test]

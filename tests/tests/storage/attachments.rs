@@ -26,7 +26,7 @@ fn upload(hub: &Hub, channel: &str, content: &[u8]) -> String {
 /// Returns a file, or `None` if the status is 404.
 fn download(hub: &Hub, name: &str) -> Option<Vec<u8>> {
     let mut socket = hub.socket();
-    socket.send(format!("GET /file/{name} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    socket.send(format!("GET /file/{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"));
     let head = head(&mut socket);
     assert!(head.contains("200 OK") || head.contains("404 Not Found"), "{head}");
     head.contains("200 OK").then(|| socket.rest())

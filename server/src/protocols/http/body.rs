@@ -2,6 +2,7 @@
 
 use super::problem::Problem;
 use super::transport::Activity;
+use crate::net::connection::lease_input;
 use crate::rt;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -11,8 +12,6 @@ use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use std::time::Instant;
 
-/// A buffer of up to this many bytes, one read, is not charged to a quota.
-const UNCHARGED: usize = 64 << 10;
 /// How many chunks are read before other connections get their turn. A guess at a fraction of a millisecond.
 const CHUNKS_PER_TURN: usize = 128;
 
@@ -54,12 +53,9 @@ pub async fn read(
 
         let capacity = buffer.capacity();
         buffer.extend_from_slice(&chunk);
-        if buffer.capacity() > capacity.max(UNCHARGED) {
-            if !memory::may_hold(buffer.capacity()) {
-                return Err(memory::refusal().into());
-            }
+        if buffer.capacity() > capacity {
             drop(lease);
-            lease = client.lease_memory(buffer.capacity())?;
+            lease = lease_buffer(client, buffer.capacity())?;
         }
         activity.lock().last_progress = Instant::now();
         chunks += 1;
@@ -68,4 +64,12 @@ pub async fn read(
         }
     }
     Ok(Body { bytes: buffer.into(), _lease: lease })
+}
+
+/// Charges a buffer to a client. Fails with 429 if its quota is used up, or the server is short of memory.
+pub fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, Problem> {
+    if !memory::may_hold(bytes) {
+        return Err(memory::refusal().into());
+    }
+    Ok(lease_input(client, bytes)?)
 }

@@ -61,8 +61,12 @@ impl Protocol for Http {
             Transport::new(writer.hub.clone(), client.clone(), pipe.clone(), std::mem::take(unread));
         let (activity, successor) = (transport.activity(), Arc::default());
         let session = Session::new(&self.site, writer, client, &pipe, &activity, &successor);
-        let service =
-            Service { session: Arc::new(futures::lock::Mutex::new(session)), activity: activity.clone() };
+        let next_completion = Arc::<Mutex<_>>::default();
+        let service = Service {
+            session: Arc::new(futures::lock::Mutex::new(session)),
+            activity: activity.clone(),
+            completion: next_completion.clone(),
+        };
 
         let http = http1::Builder::new()
             // `printf … | nc` closes its side before it reads the response.
@@ -81,6 +85,8 @@ impl Protocol for Http {
             client,
             pipe,
             activity,
+            next_completion,
+            completion: None,
             alarm: rt::Alarm::default(),
             closed_at: None,
         });
@@ -89,9 +95,11 @@ impl Protocol for Http {
 }
 
 struct Service {
-    /// Never contended: HTTP/1.1 has one request at a time.
+    /// Held from the start of a request to the end of its [`Completion`](super::completion::Completion).
     session: Arc<futures::lock::Mutex<Session>>,
     activity: Arc<Mutex<Activity>>,
+    /// Passes that to the [`Driver`].
+    completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
 }
 
 impl hyper::service::Service<hyper::Request<Incoming>> for Service {
@@ -105,16 +113,20 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
         let earlier = activity.requests_since_read;
         activity.requests_since_read += 1;
 
-        let session = self.session.clone();
+        let (session, slot) = (self.session.clone(), self.completion.clone());
         Box::pin(async move {
             let is_batched = !earlier.is_multiple_of(PIPELINE_BATCH);
             if earlier > 0 {
                 // One read may contain a thousand requests.
                 rt::turn_of_long_work().await;
             }
-            let mut session = session.lock().await;
+            let mut session = session.lock_owned().await;
             session.is_batched = is_batched;
-            Ok(session.handle(request).await)
+            let response = session.handle(request).await;
+            if let Some(completion) = session.completion.take() {
+                *slot.lock() = Some(Box::pin(async move { session.complete_response(completion).await }));
+            }
+            Ok(response)
         })
     }
 }
@@ -126,6 +138,9 @@ struct Driver {
     client: Arc<Client>,
     pipe: Arc<Pipe>,
     activity: Arc<Mutex<Activity>>,
+    /// The rest of the response that has just begun, and that of the one being sent.
+    next_completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
+    completion: Option<BoxFuture<'static, ()>>,
     alarm: rt::Alarm,
     /// When the hub was found to have closed the client. Reading slowly earns it no more time after that.
     closed_at: Option<Instant>,
@@ -173,6 +188,7 @@ impl Driver {
     /// Polls the connection to its end. The error is the reason for the list of closed clients.
     fn poll(&mut self, context: &mut Context<'_>, may_idle_out: bool) -> Poll<Result<(), &'static str>> {
         let Poll::Ready(result) = self.http.poll_unpin(context) else {
+            self.poll_completion(context);
             return self.poll_timeout(context, may_idle_out);
         };
         Poll::Ready(match (result, self.activity.lock().failure) {
@@ -181,6 +197,14 @@ impl Driver {
             (Err(error), _) if !error.is_parse() && !error.is_incomplete_message() => Err("connection reset"),
             _ => Ok(()),
         })
+    }
+
+    /// Continues the rest of the current response, if it has one.
+    fn poll_completion(&mut self, context: &mut Context<'_>) {
+        if self.completion.is_none() {
+            self.completion = self.next_completion.lock().take();
+        }
+        self.completion.take_if(|completion| completion.poll_unpin(context).is_ready());
     }
 
     /// Ready when the client has read nothing for `--stall-timeout`, or has sent no request for `--idle-timeout`.

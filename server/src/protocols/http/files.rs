@@ -1,15 +1,16 @@
 //! Uploads and downloads of attachments. An attachment is served to whoever knows its URL, which cannot be guessed.
 //! [`crate::engine::attachments`] stores them.
 
+use super::body;
 use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
+use super::session::Session;
 use crate::access::unguessable;
-use crate::engine::attachments::{Attachments, Stored};
+use crate::engine::attachments::{Attachments, Stored, CHUNK};
 use crate::rt;
 use bytes::Bytes;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::Client;
 use hubbub_shared::notification::Attachment;
 use hubbub_shared::refusal::Code;
 use hyper::{header, StatusCode};
@@ -83,25 +84,31 @@ fn sniff(content: &[u8]) -> (&'static str, &'static str) {
 
 /// Returns an attachment, or the part of it that the header `Range` selects.
 ///
-/// Each chunk is a separate query, so a slow client holds no transaction open.
+/// Each chunk is a separate query, so a slow client holds no transaction open, and one chunk of memory.
+///
+/// # Errors
+/// 429 if there is no memory for that chunk.
 pub fn download(
     attachments: Arc<Attachments>,
     name: &str,
     file: Stored,
     request: &Request<'_>,
-    client: Arc<Client>,
-) -> Response {
+    session: &mut Session,
+) -> Result<Response, Problem> {
     let Stored { id, size, filename } = file;
     // The content of a URL never changes, so `If-Range` always holds.
     let part = request.header("range").and_then(|range| byte_range(range, size));
     if part.as_ref().is_some_and(Range::is_empty) {
         let problem =
             Problem::new(41600, format!("the range is outside of the file, which has {size} bytes"));
-        return response::problem(&problem).with_value(header::CONTENT_RANGE, format!("bytes */{size}"));
+        return Ok(response::problem(&problem).with_value(header::CONTENT_RANGE, format!("bytes */{size}")));
     }
 
     let Range { start, end } = part.clone().unwrap_or(0..size);
+    let client = session.client.clone();
+    let guards = (body::lease_buffer(&client, CHUNK.min(size))?, session.begin_download());
     let chunks = futures::stream::try_unfold(start, move |offset| {
+        let _owned = &guards;
         let (attachments, client) = (attachments.clone(), client.clone());
         async move {
             if offset == end {
@@ -132,7 +139,7 @@ pub fn download(
         let range = format!("bytes {start}-{}/{size}", end - 1);
         response = response.with_status(StatusCode::PARTIAL_CONTENT).with_value(header::CONTENT_RANGE, range);
     }
-    response
+    Ok(response)
 }
 
 /// Parses a single range (RFC 9110, section 14.1.2). It is empty if it is unsatisfiable, and `None` if it is to be ignored.

@@ -5,6 +5,7 @@
 
 mod body;
 mod commands;
+mod completion;
 mod connect;
 mod connection;
 mod credentials;

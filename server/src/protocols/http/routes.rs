@@ -11,12 +11,12 @@ use super::request::{Request, MAX_HEAD};
 use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
 use super::session::{Session, Site};
 use super::{body, metrics, openapi, web};
-use crate::net::connection::answered;
+use crate::net::connection::{answered, Protocol};
 use crate::operations::{self, Asker, Call, Outcome, Slow};
 use crate::rt;
 use bytes::Bytes;
-use futures::TryStreamExt;
-use hubbub_hub::Now;
+use futures::{StreamExt, TryStreamExt};
+use hubbub_hub::{Batch, Now};
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
@@ -50,11 +50,12 @@ impl Session {
             self.site.server.hub.counters.refusals.add(1);
             response::problem(&problem)
         });
-        is_last |= *self.client.format() != REPLIES || self.client.admission.lock().is_public;
-        if !is_last {
-            self.release();
-        } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        // A stream ends with its connection.
+        is_last |= self.completion.is_none() && *self.client.format() != REPLIES;
+        if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response = response.with(header::CONNECTION, "close");
+        } else if !is_last && self.completion.is_none() {
+            self.release();
         }
         // Any page may read what `origin` has let it ask for. No browser may take the untrusted text for a script or a page.
         response
@@ -276,7 +277,7 @@ impl Session {
                 server.admit_public(&self.client, Now::read().instant)?;
                 let file = self.wait_for(files.find((*name).to_owned(), self.client.tenant().id)).await?;
                 let file = file.ok_or_else(|| Problem::new(40401, "there is no such file"))?;
-                files::download(files, name, file, request, self.client.clone())
+                files::download(files, name, file, request, self)?
             }
             [topics, "auth"] => {
                 for topic in topics.split(',') {
@@ -312,21 +313,28 @@ impl Session {
                 &self.wait_for(operations::scheduled_in(&server, &self.caller, patterns)).await?,
             );
         }
-        if !request.is_head {
-            self.switch(upgrade.is_some(), |this, batch| {
-                Ok(Box::new(subscribe.start(&server, &this.client, batch)?))
-            })
-            .await?;
+
+        let is_poll = subscribe.is_poll();
+        let start = |this: &mut Session, batch: &mut Batch| -> Result<Box<dyn Protocol>, Problem> {
+            Ok(Box::new(subscribe.start(&server, &this.client, batch)?))
+        };
+        if let Some(response) = upgrade {
+            self.switch(true, start).await?;
+            return Ok(response);
         }
 
-        Ok(upgrade.unwrap_or_else(|| {
-            let pipe = self.pipe.clone();
-            let body = futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
-            // nginx would hold messages back without the last header.
+        let pipe = self.pipe.clone();
+        let body = futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
+        let response = if request.is_head {
             response::stream(kind.media_type, body)
-                .with(header::CACHE_CONTROL, "no-cache")
-                .with("x-accel-buffering", "no")
-        }))
+        } else if is_poll {
+            response::stream(kind.media_type, body.take_until(self.begin_poll(start).await?))
+        } else {
+            self.switch(false, start).await?;
+            response::stream(kind.media_type, body)
+        };
+        // nginx would hold messages back without the last header.
+        Ok(response.with(header::CACHE_CONTROL, "no-cache").with("x-accel-buffering", "no"))
     }
 
     /// Returns this server's counters, if the caller may see them.

@@ -1,5 +1,6 @@
 //! The state that the requests of one connection share. It authenticates each request, and runs commands for the handlers.
 
+use super::completion::Completion;
 use super::credentials::Credentials;
 use super::metrics::Metrics;
 use super::problem::Problem;
@@ -57,6 +58,8 @@ pub struct Session {
     pub is_bulky: bool,
     /// Whether the current request need not wait for the writes to subscribers, because a later pipelined one does.
     pub is_batched: bool,
+    /// What is left to do for the current response.
+    pub completion: Option<Completion>,
     writer: Arc<Writer>,
     successor: Arc<Mutex<Option<Successor>>>,
     /// The credentials of the last login. A proxy may send the requests of many people over one connection.
@@ -87,6 +90,7 @@ impl Session {
             activity: activity.clone(),
             is_bulky: false,
             is_batched: false,
+            completion: None,
             writer: writer.clone(),
             successor: successor.clone(),
             credentials: None,
@@ -191,11 +195,21 @@ impl Session {
         is_upgrade: bool,
         start: impl FnOnce(&mut Session, &mut Batch) -> Result<Box<dyn Protocol>, Problem>,
     ) -> Result<(), Problem> {
-        self.pipe.set_flow(if is_upgrade { Flow::Paused } else { Flow::Bounded });
-        let protocol = self.in_batch(start).await.inspect_err(|_| self.pipe.set_flow(Flow::Unbounded))?;
+        let protocol =
+            self.start_protocol(if is_upgrade { Flow::Paused } else { Flow::Bounded }, start).await?;
         *self.successor.lock() =
             Some(if is_upgrade { Successor::Upgrade(protocol) } else { Successor::Body(protocol) });
         Ok(())
+    }
+
+    /// Runs `start`, from which on the pipe has this `flow`.
+    pub async fn start_protocol(
+        &mut self,
+        flow: Flow,
+        start: impl FnOnce(&mut Session, &mut Batch) -> Result<Box<dyn Protocol>, Problem>,
+    ) -> Result<Box<dyn Protocol>, Problem> {
+        self.pipe.set_flow(flow);
+        self.in_batch(start).await.inspect_err(|_| self.pipe.set_flow(Flow::Unbounded))
     }
 
     /// Determines who sends a request, and checks their quota and the page that it comes from.
@@ -228,8 +242,10 @@ impl Session {
         origin::check_get_publish(request, is_authenticated)
     }
 
-    /// Releases the leases of a proxy's connection after a request, because the next one may be of another tenant.
+    /// Releases the leases of a request. On a proxy's connection that is all of them, because the next request may be of another
+    /// tenant.
     pub fn release(&self) {
+        self.site.server.end_public(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
             self.site.server.park(&self.client, Now::read().instant);
         }

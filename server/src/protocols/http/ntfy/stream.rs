@@ -7,7 +7,7 @@ use super::filter::{passes, Filtered};
 use super::message::{control_event, push_message, Event};
 use crate::net::connection::{Input, Protocol, CLOSED_BY_CLIENT};
 use crate::net::websocket::{self, Received};
-use crate::operations::{follow_latest, Asker, Caller, Ongoing, Outcome, Server, Start};
+use crate::operations::{replay, replay_latest, Asker, Caller, Ongoing, Outcome, ReplayMode, Server, Start};
 use hubbub_hub::{Batch, Client, Farewell, Format, Hub, Now, Subscription};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Out, Payload};
@@ -207,6 +207,11 @@ impl Subscribe {
         })
     }
 
+    /// Returns whether the response ends after the older messages.
+    pub fn is_poll(&self) -> bool {
+        self.is_poll
+    }
+
     /// Returns whether the response consists of history alone.
     pub fn reads_history_only(&self) -> bool {
         self.is_poll && !matches!(self.since, Since::Now)
@@ -268,10 +273,13 @@ impl Subscribe {
         // The reply to a subscription without older messages is the event `open`.
         let id = start.is_none().then_some("open");
         let (caller, mut ongoing) = (Caller::new(client.clone()), Ongoing::default());
+        let mode = if is_poll { ReplayMode::Poll } else { ReplayMode::Follow };
+        let asker = Asker { server, caller: &caller, id, batch };
         let outcome = match since {
             Since::Now if is_poll => Outcome::Later,
-            Since::Latest => follow_latest(Asker { server, caller: &caller, id, batch }, subscriptions)?,
-            _ => server.follow(&caller, id, subscriptions, start, batch)?,
+            Since::Now => server.follow(&caller, id, subscriptions, None, batch)?,
+            Since::Replay(start) => replay(asker, subscriptions, start, mode)?,
+            Since::Latest => replay_latest(asker, subscriptions, mode)?,
         };
         ongoing.settle(client, id, outcome, server, batch);
         let mut stream = Stream {
