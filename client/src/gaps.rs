@@ -1,5 +1,7 @@
 //! Finds gaps: remembers the last `seq` of each origin of one channel. It does no I/O.
 
+use hubbub_shared::message::TRANSIENT_SEQ;
+
 /// How many origins are remembered per channel. Beyond that, the one that was silent for longest is forgotten. A
 /// guess: more servers than a cluster has, and a restarted server is a new origin.
 const MAX_ORIGINS: usize = 64;
@@ -7,7 +9,7 @@ const MAX_ORIGINS: usize = 64;
 /// What a `seq` says about the messages before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Seen {
-    /// It is the next one, or the first of its origin.
+    /// It is the next one, the first of its origin, or transient.
     Next,
     /// So many messages before it are missing.
     After(u64),
@@ -27,6 +29,9 @@ impl Origins {
     ///
     /// A durable message is recognised by its `position`, because `seq` repeats after the database is restored from a backup.
     pub(crate) fn see(&mut self, origin: &str, seq: u64, position: Option<u64>) -> Seen {
+        if seq == TRANSIENT_SEQ {
+            return Seen::Next;
+        }
         let Some(at) = self.0.iter().position(|(known, _)| **known == *origin) else {
             self.0.truncate(MAX_ORIGINS - 1);
             self.0.insert(0, (origin.into(), (seq, position)));
@@ -68,6 +73,12 @@ mod tests {
         let mut origins = Origins::default();
         let seen: Vec<_> = [5, 6, 9, 9, 7, 10].iter().map(|seq| origins.see("a-1", *seq, None)).collect();
         assert_eq!(seen, [Seen::Next, Seen::Next, Seen::After(2), Seen::Again, Seen::Again, Seen::Next]);
+    }
+
+    #[test]
+    fn transient_messages_are_neither_repeats_nor_gaps() {
+        let mut origins = Origins::default();
+        assert_eq!([0, 5, 0, 0, 6].map(|seq| origins.see("a-1", seq, None)), [Seen::Next; 5]);
     }
 
     #[test]

@@ -124,6 +124,8 @@ export class State {
 
   /** Finds out what is missing, and says so above the message. */
   count(talk, { channel, origin, seq }, now) {
+    // Transient messages are not numbered.
+    if (seq === 0) return;
     if (this.counts.size > KEPT) this.counts.clear();
     if (!this.counts.has(channel)) this.counts.set(channel, new Map());
     const numbers = this.counts.get(channel);

@@ -277,13 +277,32 @@ for path in ("/feed/auth", "/feed?up=1", "/_matrix/push/v1/notify", "/a/b/c"):
     check(path, lambda server, _: ask(server, "GET", path))
 
 
-def uncached(server, topic):
-    ask(server, "POST", f"/{topic}", {"Cache": "no"}, "hi")
-    return poll(server, topic, 0)
+def cached(method, path, headers=None, fields=None):
+    """Compares the response to a publish, and whether a poll returns the message."""
 
+    def run(server, topic):
+        body = {"topic": topic, "message": "hi", **fields} if fields else "hi" if method == "POST" else None
+        response = ask(server, method, path.format(topic), headers, body)
+        # ntfy stores messages in order, so the first one is there by the time that this one is.
+        last = ask(server, "POST", f"/{topic}", None, "last")[0]["id"]
+        while not any(event["id"] == last for event in ask(server, "GET", f"/{topic}/json?poll=1")):
+            time.sleep(0.005)
+        return response + poll(server, topic, 1, "sched=1")
+
+    check((method, path, headers, fields), run)
+
+
+for name in ("x-cache", "cache"):
+    cached("POST", "/{}", {name.title(): "no"})
+    cached("POST", f"/{{}}?{name}=no")
+for value in ("0", "FALSE", "never", "yes", "1", "True", ""):
+    cached("POST", "/{}", {"Cache": value})
+for fields in ({"cache": "no"}, {"Cache": "yes"}, {"cache": ""}, {"cache": False}, {"cache": "no", "delay": "1h"}):
+    cached("POST", "/", fields=fields)
+cached("GET", "/{}/publish?cache=no")
+cached("POST", "/{}", {"Cache": "no", "In": "1h"})
 
 # Deliberate differences.
-check("cache", uncached, ("`Cache: no`", {"message": "hi"}))
 publish(body="x" * 5000, differs=("long text", {"message": "x" * 5000}))
 publish(body=b"caf\xe9 au lait", differs=("Latin-1", {"message": "café au lait"}))
 publish(headers={"Click": "door"}, differs=("`Click`", {"click": None, "message": "hi"}))

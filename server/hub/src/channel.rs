@@ -15,6 +15,7 @@ use crate::matcher::{Matcher, Matches, PatternNode};
 use crate::message::{Item, Published, Publisher, Reach, Run, Wanted};
 use crate::remote::{self, RemoteShares, Share};
 use crate::subscribers::Subscribers;
+use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::is_inbox;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -165,8 +166,10 @@ impl Channel {
         if state.dead {
             return Err(Dead);
         }
-        let first_seq = state.seq + 1;
-        state.seq += items.len() as u64;
+        let is_transient = publisher.reach == Reach::Live;
+        debug_assert!(!is_transient || items.len() == 1);
+        let first_seq = if is_transient { TRANSIENT_SEQ } else { state.seq + 1 };
+        state.seq += if is_transient { 0 } else { items.len() as u64 };
         state.touched = true;
 
         batch.worked(PUBLISHED);
@@ -192,7 +195,7 @@ impl Channel {
             served = fan_out.local(state.subscribers.as_deref(), nodes);
             (receivers, groups) = (fan_out.receivers, fan_out.groups);
         }
-        if publisher.reach == Reach::Cluster && (state.remote.is_some() || !nodes.is_empty()) {
+        if publisher.reach != Reach::Server && (state.remote.is_some() || !nodes.is_empty()) {
             let exact = state.remote.iter().flat_map(|shares| shares.iter());
             let wild: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
             let shares = exact.chain(wild.iter().flat_map(|shares| shares.iter()));
@@ -206,6 +209,11 @@ impl Channel {
         }
         self.groups.store(groups, Ordering::Relaxed);
         self.groups_at.store(version, Ordering::Relaxed);
+        let published = Published { first_seq, first_id, receivers };
+        if is_transient {
+            return Ok((published, false));
+        }
+
         let mut is_full = false;
         if history.keep.messages > 0 && !is_inbox(&self.name) {
             state.unsaved_place = first_id.place + (items.len() as u64).saturating_sub(1);
@@ -221,7 +229,7 @@ impl Channel {
             // Its count is saved.
             history.note_changed(self);
         }
-        Ok((Published { first_seq, first_id, receivers }, is_full))
+        Ok((published, is_full))
     }
 
     /// How many messages a run may have. Each group costs as much per message as a subscriber costs per run.

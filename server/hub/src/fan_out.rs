@@ -6,7 +6,7 @@ use crate::block::{Block, Encoded, SHARE_FROM};
 use crate::client::{Client, Handler, Take};
 use crate::format::{Format, TEXT};
 use crate::matcher::PatternNode;
-use crate::message::{Item, Publisher, Run, Wanted};
+use crate::message::{Item, Publisher, Reach, Run, Wanted};
 use crate::subscribers::{pick, Group, Lane, Member, Subscribers};
 use bytes::Bytes;
 use hubbub_shared::encoding::{MessageRef, Payload};
@@ -409,7 +409,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         for group in sources.iter().flat_map(|subscribers| subscribers.groups()) {
             if group.durable.is_some() {
                 // The server that accepted a message enqueues its jobs.
-                if wanted.is_none() {
+                if wanted.is_none() && self.publisher.reach != Reach::Live {
                     self.receivers += 1;
                     self.groups += 1;
                     self.batch.matched_groups += 1;

@@ -320,8 +320,10 @@ impl Hub {
             None => self.channels.publish(channel, publisher, items, &self.origin, batch)?,
         };
         batch.messages_out += published.receivers * items.len() as u64;
-        if publisher.reach == Reach::Cluster {
+        if publisher.reach != Reach::Server {
             batch.messages_in += items.len() as u64;
+        }
+        if publisher.reach == Reach::Cluster {
             if let Some(hook) = self.publish_hook.get() {
                 let (channel, first_id) = (&*channel.name, published.first_id);
                 let run = Accepted {

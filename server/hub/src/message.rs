@@ -71,6 +71,9 @@ pub enum Reach {
     Server,
     /// To all subscribers.
     Cluster,
+    /// To the subscribers that are connected now, on all servers. The run is *transient*: it has one message, whose `seq` is
+    /// [`TRANSIENT_SEQ`](hubbub_shared::message::TRANSIENT_SEQ), and no history, consumer group or session stores it.
+    Live,
 }
 
 /// Consecutive messages from one publisher to one channel.

@@ -7,6 +7,7 @@ use crate::block::Encoded;
 use crate::message::{Run, Wanted};
 use crate::outbox::Outbox;
 use crate::stream::Stream;
+use hubbub_shared::message::TRANSIENT_SEQ;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -118,7 +119,8 @@ pub fn send<'a>(
             if is_served(group) || targets.serves(group) {
                 continue;
             }
-            if let Some(server) = pick(shares.clone(), group, run.first_seq) {
+            let turn = if run.first_seq == TRANSIENT_SEQ { fastrand::u64(..) } else { run.first_seq };
+            if let Some(server) = pick(shares.clone(), group, turn) {
                 targets.of(server).groups.push(group);
                 receivers += 1;
             }

@@ -20,6 +20,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::MAX_LINK_QUEUE;
+use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::{channel_str, client_str, Pattern};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
@@ -630,7 +631,7 @@ fn deliver_part(
     };
     let wanted = Wanted { plain: run.plain, groups: &run.groups };
     let delivered = hub.channels.deliver(&arrived, wanted, batch);
-    if let Some(hook) = hub.publish_hook.get() {
+    if let Some(hook) = hub.publish_hook.get().filter(|_| arrived.first_seq != TRANSIENT_SEQ) {
         let Run { channel, first_id, items, .. } = arrived;
         hook.forwarded(&Accepted { channel, first_id, items, publisher: None, receipt: None }, wanted, batch);
     }

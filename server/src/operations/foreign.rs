@@ -87,7 +87,8 @@ impl<'b> Run<'b> {
         };
         let received = self.received.filter(|_| self.drafts.iter().all(is_inside));
         let session = self.session.take();
-        let messages = Messages { items, echo, received, receipt, session: session.as_ref() };
+        let messages =
+            Messages { echo, received, receipt, session: session.as_ref(), ..Messages::new(items) };
         server.publish(caller, grant, messages, Vec::new, batch)
     }
 }

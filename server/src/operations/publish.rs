@@ -65,12 +65,14 @@ pub struct Messages<'a> {
     pub receipt: Option<&'a CommitReceipt>,
     /// Changes of the publisher's MQTT session, to commit with the messages. Only a durable channel applies them.
     pub session: Option<&'a (Fence, Vec<Change>)>,
+    /// Who gets them.
+    pub reach: Reach,
 }
 
 impl<'a> Messages<'a> {
     /// Messages that their publisher receives too.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
-        Messages { items, echo: true, received: None, receipt: None, session: None }
+        Messages { items, echo: true, received: None, receipt: None, session: None, reach: Reach::Cluster }
     }
 }
 
@@ -323,7 +325,7 @@ impl Server {
         }
         // Authorizing has a cost too, which only the clock shows.
         batch.ran_command();
-        let Messages { items, echo, received, receipt, session } = messages;
+        let Messages { items, echo, received, receipt, session, reach } = messages;
         items.iter().try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {
             item.payload.len() + item.headers.map_or(0, str::len) + item.reply.as_deref().map_or(0, str::len)
@@ -338,7 +340,7 @@ impl Server {
             echo,
             received,
             once,
-            reach: Reach::Cluster,
+            reach,
             committed: None,
         };
         if let Some(client) = client {
@@ -351,7 +353,7 @@ impl Server {
             // It may have been removed, and made again as a durable one.
             let tenant = || self.tenant_of(caller);
             let channel = self.hub.channels.open_for(grant.name(), items.len(), tenant, batch.now)?;
-            if channel.is_durable() {
+            if channel.is_durable() && reach != Reach::Live {
                 let run = Durable::new(&channel, &publisher, &caller.name, items, acks(), batch.stamp);
                 // Only publishes with keys are retried, and only a retry opens the fence again.
                 let fence = caller.fence.clone().filter(|_| !once.is_empty());
@@ -392,13 +394,14 @@ pub fn publish_one(
     server: &Server,
     caller: &Caller,
     command: &Command<'_>,
+    reach: Reach,
     batch: &mut Batch,
 ) -> Result<Outcome, Refusal> {
     let message = message(command)?;
     let grant = server.authorize(caller, &command.required("channel")?, batch.now)?;
     let items = [message.item()];
     let acks = || vec![Ack { n: 0, id: command.id.map(Box::from) }];
-    let messages = Messages::new(&items);
+    let messages = Messages { reach, ..Messages::new(&items) };
     let published = match command.text("once")? {
         None => server.publish(caller, &grant, messages, acks, batch)?,
         Some(key) => {
@@ -409,7 +412,8 @@ pub fn publish_one(
     };
     Ok(published.map_or(Outcome::Later, |published| {
         let Published { first_seq: seq, first_id: id, receivers: subscribers } = published;
-        let common = server.hub.channels.tail.origin().filter(|_| grant.channel.is_durable());
+        let common =
+            server.hub.channels.tail.origin().filter(|_| grant.channel.is_durable() && reach != Reach::Live);
         let origin = common.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
         Outcome::Reply(Reply::Published(PublishedReply { origin, seq, id, subscribers }))
     }))

@@ -12,6 +12,10 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
+/// The `seq` of a transient message: one that only live subscribers get, and that is never stored. It is not counted, so the other
+/// messages of its channel have no gap.
+pub const TRANSIENT_SEQ: u64 = 0;
+
 /// A message, without what the hub adds when it accepts one. `Message<'static>` borrows nothing.
 ///
 /// It serializes with its payload as [text](Payload::to_text), which is how MQTT's wills are stored.

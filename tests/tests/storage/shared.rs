@@ -53,6 +53,63 @@ fn hubbubd(args: &[&str], home: &Path) -> Finished {
 }
 
 #[test]
+fn a_transient_message_reaches_live_subscribers_and_is_stored_nowhere() {
+    let cluster = Cluster::with(2, |_, hub| hub.args(["--keep", "kept=1d"]));
+    let (here, there) = (cluster.hub(0), cluster.hub(1));
+    for channel in ["chat", "kept"] {
+        let mut worker = here.operator();
+        worker.ask(&format!("subscribe {channel} group={channel} ack=on")).ok();
+        worker.ask(&format!("unsubscribe {channel}")).ok();
+        let session = |id: &str| {
+            Connect { id: &format!("{id}-{channel}"), expiry_s: 250, ..Connect::default() }.to(there)
+        };
+        let [mut absent, mut present] = ["absent", "present"].map(session);
+        assert_eq!([absent.subscribe(channel, 1), present.subscribe(channel, 1)], [1, 1]);
+        absent.leave();
+        let mut subscribers = [here, there].map(|hub| hub.client(Encoding::Json));
+        for subscriber in &mut subscribers {
+            subscriber.ask(&format!("subscribe {channel}")).ok();
+        }
+
+        let (mut ids, mut numbers) = (Vec::new(), Vec::new());
+        for (text, cache) in [("one", "Cache: yes"), ("live", "Cache: no"), ("two", "Cache: yes")] {
+            ids.push(
+                here.http(&format!("POST /{channel}"), &[cache], text).ok()["id"]
+                    .as_str()
+                    .unwrap()
+                    .to_owned(),
+            );
+            let events = subscribers.each_mut().map(Client::event);
+            assert!(events.iter().all(|event| event.get("data") == text), "{events:?}");
+            numbers.push(events[1].get("seq").as_u64().unwrap());
+            let message = present.message();
+            assert_eq!(
+                (message.text.ends_with(text), message.flags & 6),
+                (true, if text == "live" { 0 } else { 2 })
+            );
+        }
+        assert_eq!(numbers, [numbers[0], 0, numbers[0] + 1]);
+
+        for hub in [here, there] {
+            assert_eq!(history(hub, channel), ["one", "two"]);
+            assert_eq!(hub.stream(&format!("/{channel}/raw?poll=1"), &[]).rest_lines(), ["one", "two"]);
+            let resumed =
+                hub.stream(&format!("/{channel}/json?poll=1&since={}", ids[1]), &[]).rest_lines().concat();
+            assert!(
+                resumed.contains(r#":"two""#)
+                    && !resumed.contains(r#":"live""#)
+                    && !resumed.contains(r#""gap""#)
+            );
+        }
+        let groups = here.operator().ask("groups").json()["groups"].clone();
+        assert!(groups.as_array().unwrap().iter().all(|group| group["waiting"] == 2), "{groups}");
+        let mut returned = session("absent");
+        assert!(returned.take().ends_with("one") && returned.take().ends_with("two"));
+    }
+    assert_eq!(here.http("POST /chat?in=1h", &["Cache: no"], "later").code(), 40002);
+}
+
+#[test]
 fn the_last_of_three_local_servers_has_everything() {
     let mut cluster = Cluster::joined(3);
     let mut admin = cluster.hub(0).operator();

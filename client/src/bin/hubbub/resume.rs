@@ -6,6 +6,7 @@ use crate::exit::{Exit, Failure};
 use crate::files;
 use crate::output::aside;
 use hubbub_client::{Cursor, Gap, Message, Since};
+use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::ClientName;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -148,7 +149,7 @@ impl Place {
 
     /// Compares a message with what the last run has seen. The library does the same within one run.
     pub fn compare(&mut self, message: &Message) -> Comes {
-        if self.before.is_empty() {
+        if self.before.is_empty() || message.seq == TRANSIENT_SEQ {
             return Comes::Next;
         }
         let key = (message.channel.clone(), message.origin.clone());
@@ -200,7 +201,9 @@ impl Place {
             self.since = Some(Cursor::advance(self.since.and_then(Since::cursor), id).into());
         }
         self.is_changed = true;
-        self.seen.insert((message.channel, message.origin), Last { seq: message.seq, turn: self.turn });
+        if message.seq != TRANSIENT_SEQ {
+            self.seen.insert((message.channel, message.origin), Last { seq: message.seq, turn: self.turn });
+        }
         if self.seen.len() > 2 * MAX_SEEN {
             self.forget();
         }

@@ -16,7 +16,7 @@ use crate::operations::{self, Asker, Call, Outcome, Slow};
 use crate::rt;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use hubbub_hub::{Batch, Now};
+use hubbub_hub::{Batch, Now, Reach};
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
@@ -371,7 +371,8 @@ impl Session {
         request: &Request<'_>,
         body: &Bytes,
     ) -> Result<Response, Problem> {
-        let Publication { channel, text, mut headers, due, file, reply } = publication;
+        let Publication { channel, text, mut headers, due, is_transient, file, reply } = publication;
+        let reach = if is_transient { Reach::Live } else { Reach::Cluster };
         let is_prepaid = file.is_some();
         if let Some((name, _)) = file {
             let channel = self.site.server.authorize(&self.caller, &channel, Now::read())?.name().to_owned();
@@ -401,7 +402,7 @@ impl Session {
                 Some(due) => {
                     operations::schedule_notification(Call { server, caller, command: &command, batch }, due)
                 }
-                None => operations::publish_one(server, caller, &command, batch),
+                None => operations::publish_one(server, caller, &command, reach, batch),
             }
         })
         .await
@@ -422,7 +423,7 @@ impl Session {
                 ("headers", headers.as_json().map(Value::Json)),
             ];
             let command = ntfy_command(Op::Publish, asker.id.unwrap_or_default(), &arguments);
-            operations::publish_one(asker.server, asker.caller, &command, asker.batch)
+            operations::publish_one(asker.server, asker.caller, &command, Reach::Cluster, asker.batch)
         };
 
         let id = Some(about.as_str());
@@ -474,7 +475,7 @@ impl Session {
         let arguments = Arguments::read(verb, request, body)?;
         let command = &arguments.command(verb)?;
         self.execute(None, |server, caller, batch| match verb.op {
-            Op::Publish => operations::publish_one(server, caller, command, batch),
+            Op::Publish => operations::publish_one(server, caller, command, Reach::Cluster, batch),
             _ => operations::run(Call { server, caller, command, batch }),
         })
         .await

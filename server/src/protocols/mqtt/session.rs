@@ -18,6 +18,7 @@ use crate::operations::{Caller, Server};
 use hubbub_hub::{memory, Batch, ChannelFilter, Client, Handler, Item, Login, Subscription, Take};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::{is_dead, is_hubs_own};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::{Change, Fence};
@@ -559,7 +560,11 @@ impl Handler for Route {
 
         let mut state = session.state.lock();
         for one in messages {
-            let terms = Terms::of(one.headers);
+            let mut terms = Terms::of(one.headers);
+            if one.seq == TRANSIENT_SEQ {
+                // A session would store it until it is acknowledged.
+                terms.qos = 0;
+            }
             let entry = Entry::new((one.id.unwrap_or_default(), filter.number), filter.delivery(&terms));
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(one.channel) {
                 session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);

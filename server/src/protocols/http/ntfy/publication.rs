@@ -33,6 +33,8 @@ pub struct Publication<'a> {
     pub headers: Headers<'static>,
     /// When to publish it, if not now.
     pub due: Option<Due>,
+    /// Whether only live subscribers get it (`Cache: no`).
+    pub is_transient: bool,
     /// What the response says instead of repeating the message, if its sender speaks another protocol.
     pub reply: Option<&'static str>,
     /// A file that belongs to it, with its name.
@@ -57,6 +59,7 @@ names! {
     "attach": "x-attach" "attach" "a";
     "filename": "x-filename" "filename" "file" "f";
     "delay": "x-delay" "delay" "x-at" "at" "x-in" "in";
+    "cache": "x-cache" "cache";
     "markdown": "x-markdown" "markdown" "md";
     "email": "x-email" "x-e-mail" "email" "e-mail" "mail" "e";
     "call": "x-call" "call";
@@ -259,7 +262,14 @@ fn build<'a>(
     if let Some(sequence) = get("sequence_id") {
         set("sequence", check_sequence(&sequence)?);
     }
+    publication.is_transient = get("cache").is_some_and(|text| !is_yes(&text));
     if let Some(at) = get("delay") {
+        if publication.is_transient {
+            return Err(Problem::new(
+                40002,
+                "a delayed message has to be stored, so it cannot have Cache: no",
+            ));
+        }
         let due = parse_due(&at, Now::read().unix_ms);
         publication.due = Some(due.map_err(|refusal| Problem::new(40004, refusal.message))?);
     }

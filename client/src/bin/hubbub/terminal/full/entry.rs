@@ -4,6 +4,7 @@
 use super::json::{self, Marked};
 use hubbub_client::Message;
 use hubbub_shared::encoding::json as wire;
+use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::notification::DEFAULT_PRIORITY;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -139,7 +140,7 @@ impl Said {
             priority: shown.priority.unwrap_or(DEFAULT_PRIORITY),
             before: before.into(),
             after: start(&after).into(),
-            stamp: Some((message.origin.into(), message.seq)),
+            stamp: (message.seq != TRANSIENT_SEQ).then(|| (message.origin.into(), message.seq)),
             ..Said::new(message.from, message.data)
         }
     }
