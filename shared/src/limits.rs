@@ -120,6 +120,9 @@ pub const MAX_ONCE_ANSWERS: usize = 16 << 20;
 pub const MAX_REQUESTS_LEFT: u64 = 16 << 20;
 /// The maximum size of an attachment in bytes.
 pub const MAX_FILE: usize = 16 << 20;
+/// The bytes that the incomplete uploads of one server may have in the database, unless `--files` is less. Beyond that, uploads
+/// fail with `too-many`. A guess: sixteen of the largest files.
+pub const MAX_INCOMPLETE_UPLOADS: usize = 256 << 20;
 /// How far ahead a message may be scheduled. A guess: a year; over it: `bad-argument`.
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
 /// Bytes of the key of a schedule; over it: `bad-argument`. The length of ntfy's sequence ids.

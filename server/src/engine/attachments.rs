@@ -4,11 +4,14 @@ use super::Engine;
 use crate::rt;
 use crate::store::Store;
 use bytes::Bytes;
-use hubbub_hub::quota::Tenant;
+use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{ClockMonitor, Now};
+use hubbub_shared::limits::MAX_INCOMPLETE_UPLOADS;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::attachment::{self, NewAttachment};
-use hubbub_store::{repository, Error, Sql};
+use hubbub_store::{repository, Error, Sql, Transaction};
+use parking_lot::Mutex;
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,7 +21,7 @@ pub use hubbub_store::repository::attachment::{Stored, CHUNK};
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
 /// The bytes that an attachment is charged at least: one database page.
 pub const MIN_CHARGE: usize = 4 << 10;
-/// The age at which an incomplete attachment is an orphan, in milliseconds. A guess: writing one takes a second.
+/// The time without a new chunk after which an incomplete attachment is an orphan, in milliseconds. That is 437 bytes a second.
 const MAX_UPLOAD_MS: i64 = 10 * 60_000;
 /// How often expired attachments are looked for. A guess.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,64 +33,92 @@ pub struct Attachments {
     store: Arc<Store>,
     /// Held while a chunk is written or purged, so that concurrent uploads do not make one group commit long.
     writing: futures::lock::Mutex<()>,
+    /// The bytes that the incomplete uploads of this server have written, by the id of their tenant.
+    incomplete: Mutex<HashMap<u64, usize>>,
+}
+
+/// An attachment that is being written. Dropping it deletes it; after a crash, it expires.
+///
+/// It evicts others only when it is complete, so an upload that is aborted costs nobody a file.
+pub struct Upload {
+    attachments: Arc<Attachments>,
+    name: String,
+    tenant: Tenant,
+    id: i64,
+    /// The bytes that count in [`Attachments::incomplete`].
+    written: usize,
+    is_complete: bool,
 }
 
 impl Attachments {
     /// Returns the attachments in an engine's database.
     pub fn new(engine: &Engine, budget: usize) -> Attachments {
-        Attachments { budget, store: engine.store.clone(), writing: futures::lock::Mutex::new(()) }
+        Attachments {
+            budget,
+            store: engine.store.clone(),
+            writing: futures::lock::Mutex::new(()),
+            incomplete: Mutex::default(),
+        }
     }
 
-    /// Stores an attachment under a unique name, and returns when it expires, in milliseconds since the Unix epoch.
-    ///
-    /// It evicts the oldest attachments of `tenant` if necessary. If the future is dropped, the incomplete one expires.
-    ///
-    /// # Errors
-    /// `too-large` if it exceeds the tenant's quota.
-    pub async fn put(
-        &self,
+    /// Fails with `too-large` if an attachment of `size` bytes would exceed the tenant's quota, even after evictions.
+    pub async fn check_quota(&self, tenant: Tenant, size: usize) -> Result<(), Refusal> {
+        let budget = self.budget;
+        let fits = self.store.query(tenant.id, move |sql| {
+            let used = attachment::total_usage(sql)?;
+            Ok(Usage::read(sql, tenant, used, budget)?.can_make_room(size))
+        });
+        fits.await?.then_some(()).ok_or_else(over_quota)
+    }
+
+    /// Begins an attachment with a unique name.
+    pub async fn begin(
+        self: &Arc<Self>,
         name: String,
         filename: Option<String>,
         channel: Option<String>,
-        content: Bytes,
         tenant: Tenant,
-    ) -> Result<i64, Refusal> {
-        let (budget, size) = (self.budget, content.len());
-        let reserve = self.store.transact_relaxed(move |sql| {
-            let (owner, charged) = (owner(tenant), size.max(MIN_CHARGE.min(budget)));
-            let Some(victims) = victims(sql, tenant, charged, budget)? else { return Ok(None) };
-            attachment::delete(sql, &victims)?;
-            let (channel, created_ms) = (channel.as_deref(), repository::now_ms(sql)?);
+    ) -> Result<Upload, Refusal> {
+        // It exists first, so that the row is deleted even if this future is dropped.
+        let mut upload = Upload {
+            attachments: self.clone(),
+            name: name.clone(),
+            tenant,
+            id: 0,
+            written: 0,
+            is_complete: false,
+        };
+        let create = self.store.transact_relaxed(move |sql| {
             let new = NewAttachment {
                 name: &name,
                 filename: filename.as_deref(),
-                channel,
-                owner: &owner,
-                created_ms,
-                size,
-                charged,
+                channel: channel.as_deref(),
+                owner: &owner(tenant),
+                created_ms: repository::now_ms(sql)?,
+                size: 0,
+                charged: 0,
             };
-            Ok(Some((attachment::create(sql, new)?, created_ms, attachment::needs_purge(sql)?)))
+            Ok((attachment::create(sql, new)?, attachment::needs_purge(sql)?))
         });
-        let Some((id, created_ms, needs_purge)) = reserve.await? else {
-            return Err(Refusal::new(
-                Code::TooLarge,
-                "this file exceeds your storage quota; send a smaller one",
-            ));
-        };
+        let (id, needs_purge) = create.await?;
+        upload.id = id;
 
-        match self.write(id, content, needs_purge).await {
-            Ok(true) => Ok(created_ms + RETENTION_MS),
-            Ok(false) => Err(Refusal::new(
-                Code::Storage,
-                "the file was evicted or deleted during its upload; send it again",
-            )),
-            Err(refusal) => {
-                // If this fails too, the attachment expires.
-                drop(self.store.transact_relaxed(move |sql| attachment::delete(sql, &[id])));
-                Err(refusal)
-            }
+        // Deleted attachments count towards no quota, so they go first.
+        if needs_purge {
+            self.purge().await?;
         }
+        Ok(upload)
+    }
+
+    /// Deletes an attachment in the background. If that fails, the attachment expires.
+    pub fn discard(self: &Arc<Self>, name: String) {
+        let deleted = self.store.transact_relaxed(move |sql| attachment::delete_by_name(sql, &name));
+        let this = self.clone();
+        rt::spawn(async move {
+            if deleted.await.is_ok() {
+                let _ = this.purge().await;
+            }
+        });
     }
 
     /// Looks an attachment up for the tenant with this id.
@@ -127,27 +158,6 @@ impl Attachments {
         }
     }
 
-    /// Writes all chunks, and completes the attachment. Returns false if it was deleted in the meantime.
-    async fn write(&self, id: i64, content: Bytes, needs_purge: bool) -> Result<bool, Refusal> {
-        // Deleted attachments count towards no quota, so they go first.
-        if needs_purge {
-            self.purge().await?;
-        }
-        for offset in (0..content.len()).step_by(CHUNK) {
-            let chunk = content.slice(offset..content.len().min(offset + CHUNK));
-            let _turn = self.writing.lock().await;
-            if !self
-                .store
-                .transact_relaxed(move |sql| attachment::write_chunk(sql, id, offset, &chunk))
-                .await?
-            {
-                return Ok(false);
-            }
-        }
-        // This fsync also covers the chunks, which precede it in the log.
-        self.store.transact(move |sql| attachment::complete(sql, id)).await
-    }
-
     async fn remove(&self, ids: Vec<i64>) -> Result<(), Refusal> {
         self.store.transact_relaxed(move |sql| attachment::delete(sql, &ids)).await?;
         self.purge().await
@@ -163,29 +173,165 @@ impl Attachments {
     }
 }
 
+impl Upload {
+    /// Appends exactly [`CHUNK`] bytes.
+    ///
+    /// # Errors
+    /// `too-large` if the attachment exceeds the tenant's quota, and `too-many` if the incomplete uploads do.
+    pub async fn write(&mut self, chunk: Bytes) -> Result<(), Refusal> {
+        debug_assert_eq!(chunk.len(), CHUNK);
+        let Upload { id, tenant, written: offset, .. } = *self;
+        self.reserve(chunk.len())?;
+
+        let Attachments { budget, ref store, ref writing, .. } = *self.attachments;
+        let _turn = writing.lock().await;
+        let write = store.transact_relaxed(move |sql| {
+            if !Usage::lock(sql, tenant, budget)?.can_make_room(offset + chunk.len()) {
+                return Ok(Err(over_quota()));
+            }
+            attachment::touch(sql, id)?;
+            Ok(attachment::write_chunk(sql, id, offset, &chunk)?.then_some(()).ok_or_else(deleted))
+        });
+        write.await?
+    }
+
+    /// Appends the last bytes, at most [`CHUNK`], and makes the attachment visible. It evicts the tenant's oldest attachments if
+    /// necessary. Returns when it expires, in milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// `too-large` if it exceeds the tenant's quota.
+    pub async fn finish(mut self, last: Bytes) -> Result<i64, Refusal> {
+        let Upload { id, tenant, written: offset, .. } = self;
+        let Attachments { budget, ref store, ref writing, .. } = *self.attachments;
+        let size = offset + last.len();
+        if !last.is_empty() {
+            let _turn = writing.lock().await;
+            // The usage is locked before any attachment, as in a deletion.
+            let write = move |sql: &mut dyn Transaction| {
+                attachment::lock_usage(sql)?;
+                attachment::write_chunk(sql, id, offset, &last)
+            };
+            store.transact_relaxed(write).await?.then_some(()).ok_or_else(deleted)?;
+        }
+
+        // This fsync also covers the chunks, which precede it in the log.
+        let complete = store.transact(move |sql| {
+            let usage = Usage::lock(sql, tenant, budget)?;
+            let Some(victims) = victims(sql, usage, size)? else { return Ok(Err(over_quota())) };
+            let Some(created_ms) = attachment::complete(sql, id, size, usage.charge(size))? else {
+                return Ok(Err(deleted()));
+            };
+            attachment::delete(sql, &victims)?;
+            Ok(Ok((created_ms, !victims.is_empty())))
+        });
+        let (created_ms, has_evicted) = complete.await??;
+        self.is_complete = true;
+        if has_evicted {
+            // If this fails, the next upload or cleanup does it.
+            let _ = self.attachments.purge().await;
+        }
+        Ok(created_ms + RETENTION_MS)
+    }
+
+    /// Takes `bytes` of the tenant's share of [`MAX_INCOMPLETE_UPLOADS`].
+    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let Attachments { budget, incomplete, .. } = &*self.attachments;
+        let (mut incomplete, capacity) = (incomplete.lock(), MAX_INCOMPLETE_UPLOADS.min(*budget));
+        let used: usize = incomplete.values().sum();
+        let wanted = incomplete.get(&self.tenant.id).unwrap_or(&0) + bytes;
+        // What the tenant holds is left out, so that one file can have all of its quota.
+        let of_others = used + bytes - wanted;
+        if used + bytes > capacity || !self.tenant.may_hold(wanted, of_others, capacity) {
+            // An upload that is too large by itself would fail again.
+            return Err(if used == self.written {
+                over_quota()
+            } else {
+                quota::exceeded("concurrent uploads")
+            });
+        }
+        incomplete.insert(self.tenant.id, wanted);
+        self.written += bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut held) = self.attachments.incomplete.lock().entry(self.tenant.id) {
+            *held.get_mut() -= self.written;
+            if *held.get() == 0 {
+                held.remove();
+            }
+        }
+        if !self.is_complete {
+            self.attachments.discard(std::mem::take(&mut self.name));
+        }
+    }
+}
+
+fn over_quota() -> Refusal {
+    Refusal::new(Code::TooLarge, "this file exceeds your storage quota; send a smaller one")
+}
+
+fn deleted() -> Refusal {
+    Refusal::new(
+        Code::Storage,
+        "the file was deleted during its upload, or has arrived too slowly; send it again",
+    )
+}
+
 /// Returns the owner that a tenant's attachments are charged to. All unlimited tenants share one.
 pub fn owner(tenant: Tenant) -> String {
     if tenant.is_limited() { tenant } else { Tenant::default() }.to_string()
 }
 
-/// Selects the oldest attachments of `tenant` whose eviction makes room for `bytes` more. Only unlimited tenants go on to
-/// those of others. Returns `None` if that would not be enough.
-fn victims(
-    sql: &mut dyn Sql,
+/// The charged bytes of one tenant's attachments (`held`), and of all (`used`).
+#[derive(Clone, Copy)]
+struct Usage {
     tenant: Tenant,
-    bytes: usize,
+    held: usize,
+    used: usize,
     budget: usize,
-) -> Result<Option<Vec<i64>>, Error> {
-    let owner = owner(tenant);
-    let (used, held) = (attachment::lock_usage(sql)?, attachment::usage(sql, &owner)?);
-    let fits = |freed: usize| {
-        let used = used.saturating_sub(freed);
-        used + bytes <= budget && tenant.may_hold(held.saturating_sub(freed) + bytes, used, budget)
-    };
-    if !fits(if tenant.is_limited() { held } else { used }) {
+}
+
+impl Usage {
+    fn read(sql: &mut dyn Sql, tenant: Tenant, used: usize, budget: usize) -> Result<Usage, Error> {
+        Ok(Usage { tenant, held: attachment::usage(sql, &owner(tenant))?, used, budget })
+    }
+
+    /// Reads it, and locks it until the transaction ends.
+    fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: usize) -> Result<Usage, Error> {
+        let used = attachment::lock_usage(sql)?;
+        Usage::read(sql, tenant, used, budget)
+    }
+
+    /// Returns the bytes that an attachment of this size is charged.
+    fn charge(self, size: usize) -> usize {
+        size.max(MIN_CHARGE.min(self.budget))
+    }
+
+    /// Returns whether an attachment fits once so many bytes are evicted.
+    fn fits(self, size: usize, freed: usize) -> bool {
+        let (bytes, used) = (self.charge(size), self.used.saturating_sub(freed));
+        used + bytes <= self.budget
+            && self.tenant.may_hold(self.held.saturating_sub(freed) + bytes, used, self.budget)
+    }
+
+    /// Returns whether an attachment fits once everything is evicted that the tenant may evict.
+    fn can_make_room(self, size: usize) -> bool {
+        self.fits(size, if self.tenant.is_limited() { self.held } else { self.used })
+    }
+}
+
+/// Selects the oldest attachments of a tenant whose eviction makes room for one of `size` bytes. Only unlimited tenants go on to
+/// those of others. Returns `None` if that would not be enough.
+fn victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option<Vec<i64>>, Error> {
+    if !usage.can_make_room(size) {
         return Ok(None);
     }
 
+    let (tenant, owner) = (usage.tenant, owner(usage.tenant));
+    let fits = |freed| usage.fits(size, freed);
     let (mut victims, mut freed) = (Vec::new(), 0);
     let sources = [attachment::oldest_of, attachment::oldest_of_others];
     for next_page in &sources[..if tenant.is_limited() { 1 } else { 2 }] {

@@ -87,3 +87,11 @@ fn old_files_make_room_for_new_ones() {
     assert_eq!(hub.http("PUT /ops", &["Filename: a"], vec![0; 200_000]).code(), 41301);
     assert_eq!(Hub::with(["--files", "0"]).http("PUT /ops", &["Filename: a"], "x").code(), 40014);
 }
+
+#[test]
+fn a_file_may_be_larger_than_the_memory_that_a_client_may_hold() {
+    let hub = Hub::with(["--max-memory", "64MiB"]);
+    let content = vec![0xff; 16 << 20];
+    let sent = hub.http("PUT /ops", &[], &content).ok();
+    assert!(fetched(&hub, sent["attachment"]["url"].as_str().expect("a url")).1 == content);
+}

@@ -1,7 +1,7 @@
 //! Attachments are in the database: every server serves them, and backups contain them.
 
-use hubbub_tests::http::head;
-use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Disk, Hub, Program};
+use hubbub_tests::http::{self, head};
+use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Disk, Hub, Program, Socket};
 use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -10,6 +10,7 @@ on_every_store!(
     an_attachment_outlives_its_server_but_not_its_channel,
     expired_and_incomplete_attachments_are_hidden_and_removed,
     the_directory_of_an_earlier_version_is_imported_once,
+    an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails,
 );
 
 /// Returns content whose chunks all differ.
@@ -51,6 +52,68 @@ fn an_attachment_outlives_its_server_but_not_its_channel(disk: &Disk) {
     upload(&hub, "dev", b"x");
     assert_eq!(disk.sql("SELECT count(*) FROM attachment_chunk"), ["2"]);
     assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), [((256 + 4 + 4) << 10).to_string()]);
+}
+
+fn send_chunk(socket: &mut Socket, bytes: &[u8]) {
+    socket.send([format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat());
+}
+
+fn an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails(disk: &Disk) {
+    const CHUNKED: &str = "Transfer-Encoding: chunked";
+    let hub = disk.hub().args(["--files", "1MiB", "--max-queue", "16KiB"]).start();
+    let (old, content) = (upload(&hub, "ops", &[7; 500_000]), content(900_000));
+    let wait_for = |files: usize, chunks: usize| {
+        let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
+        wait::until("the chunks", || (disk.sql(rows) == [format!("{files}|{chunks}")]).then_some(()));
+    };
+    let request = |headers: &str| {
+        let mut socket = hub.socket();
+        socket.send(format!("PUT /new HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
+        socket
+    };
+    // Three chunks, which do not fit beside the old file, and a part of the fourth.
+    let begin = |framing: &str| {
+        let mut socket = request(framing);
+        if framing == CHUNKED {
+            send_chunk(&mut socket, &content[..800_000]);
+        } else {
+            socket.send(&content[..800_000]);
+        }
+        wait_for(2, 5);
+        socket
+    };
+
+    for framing in [CHUNKED, "Content-Length: 900000"] {
+        begin(framing).reset();
+        wait_for(1, 2);
+    }
+    assert_eq!(http::read(&mut request("Content-Length: 2000000\r\nExpect: 100-continue")).code(), 41301);
+
+    // The file is complete before its message is refused.
+    let message = format!("Message: {}", "x".repeat(10_000));
+    assert_eq!(hub.http("PUT /new", &["Filename: a", &message], "x").code(), 41301);
+    wait_for(1, 2);
+
+    let mut too_large = begin(CHUNKED);
+    send_chunk(&mut too_large, &content[..(5 << 18) - 800_000]);
+    assert_eq!(http::read(&mut too_large).code(), 41301);
+    wait_for(1, 2);
+
+    let mut denied = begin(CHUNKED);
+    hub.operator().ask("deny everyone new").ok();
+    send_chunk(&mut denied, &content[..(4 << 18) - 800_000]);
+    assert_eq!(http::read(&mut denied).status, 403);
+    wait_for(1, 2);
+    assert!(download(&hub, &old).is_some());
+
+    hub.operator().ask("allow everyone new read-write").ok();
+    let mut complete = begin(CHUNKED);
+    send_chunk(&mut complete, &content[800_000..]);
+    send_chunk(&mut complete, b"");
+    let sent = http::read(&mut complete).ok();
+    let name = sent["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap();
+    assert!(download(&hub, name) == Some(content) && download(&hub, &old).is_none());
+    assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), ["900000"]);
 }
 
 fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Disk) {

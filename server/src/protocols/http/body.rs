@@ -1,4 +1,4 @@
-//! Collects the body of a request, within a limit and the client's memory quota.
+//! Reads the body of a request, whole or in parts, within the client's memory quota.
 
 use super::problem::Problem;
 use super::transport::Activity;
@@ -10,60 +10,128 @@ use hubbub_hub::quota::Lease;
 use hubbub_hub::{memory, Client};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Instant;
 
-/// How many chunks are read before other connections get their turn. A guess at a fraction of a millisecond.
-const CHUNKS_PER_TURN: usize = 128;
+/// How many frames are read before other connections get their turn. A guess at a fraction of a millisecond.
+const FRAMES_PER_TURN: usize = 128;
 
-/// A complete body.
+/// The body of a request. The first read answers `Expect: 100-continue`.
+///
+/// A read fails with 400 if the body is malformed or cut off, and with 429 if there is no memory for it.
 pub struct Body {
-    /// The content.
-    pub bytes: Bytes,
-    _lease: Lease,
+    incoming: Incoming,
+    client: Arc<Client>,
+    activity: Arc<Mutex<Activity>>,
+    /// What was received and not taken.
+    buffer: Bytes,
+    lease: Lease,
+    is_started: bool,
+    is_received: bool,
+    frames: usize,
 }
 
-/// Reads a body to its end. The first read answers `Expect: 100-continue`.
-///
-/// # Errors
-/// 413 if it has more than `max` bytes, 429 or 503 if there is no memory for it, and 400 if it is malformed or cut off.
-pub async fn read(
-    mut incoming: Incoming,
-    max: usize,
-    client: &Client,
-    activity: &Mutex<Activity>,
-) -> Result<Body, Problem> {
-    let too_large = || Problem::new(41301, format!("a body may have at most {max} bytes"));
-    if incoming.size_hint().lower() > max as u64 {
-        return Err(too_large());
+impl Body {
+    /// Wraps the body of a client's request.
+    pub fn new(incoming: Incoming, client: &Arc<Client>, activity: &Arc<Mutex<Activity>>) -> Body {
+        Body {
+            is_started: false,
+            is_received: incoming.is_end_stream(),
+            incoming,
+            client: client.clone(),
+            activity: activity.clone(),
+            buffer: Bytes::new(),
+            lease: Lease::default(),
+            frames: 0,
+        }
     }
 
-    let (mut buffer, mut lease, mut chunks) = (Vec::new(), Lease::default(), 0);
-    while !incoming.is_end_stream() {
-        let Some(frame) = incoming.frame().await else { break };
+    /// Returns whether all of it has arrived, so that the connection can take another request.
+    pub fn is_received(&self) -> bool {
+        self.is_received
+    }
+
+    /// Returns how many more bytes it is known to have: all of them, unless it is chunked and still arriving.
+    pub fn known_length(&self) -> usize {
+        let announced = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
+        self.buffer.len().saturating_add(announced)
+    }
+
+    /// Returns all of it, without taking it. Fails with 413 if it has more than `max` bytes.
+    pub async fn peek_all(&mut self, max: usize) -> Result<Bytes, Problem> {
+        check_length(self.known_length(), max)?;
+        let bytes = self.peek(max + 1).await?;
+        check_length(bytes.len(), max).map(|()| bytes)
+    }
+
+    /// Reads a body that nobody has begun to read, if it has at most `max` bytes.
+    pub async fn skip(&mut self, max: usize) {
+        if !self.is_started {
+            let _ = self.peek_all(max).await;
+        }
+    }
+
+    /// Returns the next `length` bytes, or fewer at its end, without taking them.
+    pub async fn peek(&mut self, length: usize) -> Result<Bytes, Problem> {
+        self.fill(length).await?;
+        Ok(self.buffer.slice(..length.min(self.buffer.len())))
+    }
+
+    /// Takes the next `length` bytes, or fewer at its end.
+    pub async fn take(&mut self, length: usize) -> Result<Bytes, Problem> {
+        self.fill(length).await?;
+        Ok(self.buffer.split_to(length.min(self.buffer.len())))
+    }
+
+    /// Reads until the buffer has `length` bytes, or the body ends.
+    async fn fill(&mut self, length: usize) -> Result<(), Problem> {
+        if self.is_received || self.buffer.len() >= length {
+            return Ok(());
+        }
+
+        self.is_started = true;
+        let mut buffer = std::mem::take(&mut self.buffer).to_vec();
+        while !self.is_received && buffer.len() < length {
+            let data = self.next_frame().await?;
+            if buffer.is_empty() && self.is_received {
+                self.buffer = data;
+                return Ok(());
+            }
+
+            let needed = buffer.len() + data.len();
+            if needed > buffer.capacity() {
+                let capacity = (2 * buffer.capacity()).min(length).max(needed);
+                self.lease = Lease::default();
+                self.lease = lease_buffer(&self.client, capacity)?;
+                buffer.reserve_exact(capacity - buffer.len());
+            }
+            buffer.extend_from_slice(&data);
+            self.activity.lock().last_progress = Instant::now();
+            self.frames += 1;
+            if self.frames.is_multiple_of(FRAMES_PER_TURN) {
+                rt::turn_of_long_work().await;
+            }
+        }
+        self.buffer = buffer.into();
+        Ok(())
+    }
+
+    /// Returns the data of the next frame. It is empty for trailers, and at the end.
+    async fn next_frame(&mut self) -> Result<Bytes, Problem> {
+        let frame = self.incoming.frame().await.transpose();
         let frame =
             frame.map_err(|_| Problem::new(40000, "the body is incomplete, or its chunks are malformed"))?;
-        // Trailers mean nothing here.
-        let Ok(chunk) = frame.into_data() else { continue };
-        if buffer.len() + chunk.len() > max {
-            return Err(too_large());
-        }
-        if buffer.is_empty() && incoming.is_end_stream() {
-            return Ok(Body { bytes: chunk, _lease: lease });
-        }
-
-        let capacity = buffer.capacity();
-        buffer.extend_from_slice(&chunk);
-        if buffer.capacity() > capacity {
-            drop(lease);
-            lease = lease_buffer(client, buffer.capacity())?;
-        }
-        activity.lock().last_progress = Instant::now();
-        chunks += 1;
-        if chunks % CHUNKS_PER_TURN == 0 {
-            rt::turn_of_long_work().await;
-        }
+        self.is_received = frame.is_none() || self.incoming.is_end_stream();
+        Ok(frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default())
     }
-    Ok(Body { bytes: buffer.into(), _lease: lease })
+}
+
+/// Fails with 413 if a body of `length` bytes exceeds `max`.
+pub fn check_length(length: usize, max: usize) -> Result<(), Problem> {
+    if length > max {
+        return Err(Problem::new(41301, format!("a body may have at most {max} bytes")));
+    }
+    Ok(())
 }
 
 /// Charges a buffer to a client. Fails with 429 if its quota is used up, or the server is short of memory.

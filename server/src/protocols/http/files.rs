@@ -1,23 +1,26 @@
 //! Uploads and downloads of attachments. An attachment is served to whoever knows its URL, which cannot be guessed.
 //! [`crate::engine::attachments`] stores them.
 
-use super::body;
+use super::body::{self, Body};
 use super::problem::Problem;
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
 use super::session::Session;
 use crate::access::unguessable;
 use crate::engine::attachments::{Attachments, Stored, CHUNK};
+use crate::net::connection::answered;
 use crate::rt;
-use bytes::Bytes;
-use hubbub_hub::quota::Tenant;
+use hubbub_hub::Now;
+use hubbub_shared::access::{Kind, Right};
+use hubbub_shared::limits::MAX_FILE;
+use hubbub_shared::names::is_hubs_own;
 use hubbub_shared::notification::Attachment;
-use hubbub_shared::refusal::Code;
 use hyper::{header, StatusCode};
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The response to an upload.
 #[derive(serde::Serialize, schemars::JsonSchema)]
@@ -30,54 +33,119 @@ pub struct Uploaded {
 const MAX_FILENAME: usize = 255;
 const UNKNOWN_TYPE: &str = "application/octet-stream";
 
-/// A file that a client has sent.
-pub struct Upload {
+/// A file that a client is about to send.
+pub struct NewFile<'a> {
     /// The file name that the client gave. It may be empty.
-    pub name: String,
-    /// The channel whose deletion deletes the file.
-    pub channel: Option<String>,
-    /// The content.
-    pub content: Bytes,
-    /// The URL of the hub.
-    pub base_url: String,
-    /// The tenant that is charged.
-    pub tenant: Tenant,
+    pub name: &'a str,
+    /// Whether it is for a channel, whose deletion deletes it, or for a person.
+    pub kind: Kind,
+    /// The name of that channel or person.
+    pub subject: &'a str,
+    /// The size of the message that accompanies it, for the rate limit.
+    pub message_bytes: usize,
 }
 
-impl Upload {
-    /// Stores the file. Fails with status 413 if it exceeds the tenant's quota, and with 507 if the database fails.
-    pub async fn store(self, attachments: Arc<Attachments>) -> Result<Attachment, Problem> {
-        let Upload { name, channel, content, base_url, tenant } = self;
-        let (size, sniffed) = (content.len() as u64, content.clone());
-        let (media_type, extension) = rt::unblock(move || sniff(&sniffed)).await;
-        let stored_name = format!("{}.{extension}", unguessable()?);
-        let url = format!("{base_url}/file/{stored_name}");
+impl Session {
+    /// Checks that the caller may store a file for a channel or a person.
+    pub(super) fn authorize_file(&self, kind: Kind, name: &str) -> Result<(), Problem> {
+        self.caller.may(Right::Write, kind, name, &self.site.server.access)?;
+        // Replying to an inbox needs no write permission, so it must not store anything.
+        if is_hubs_own(name) {
+            return Err(Problem::new(40301, "files cannot be sent to inboxes; publish to a channel"));
+        }
+        Ok(())
+    }
 
+    /// Streams the body of a request into the database, one chunk at a time. Rights and quotas are checked before the first chunk
+    /// and with each one.
+    ///
+    /// # Errors
+    /// 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds another limit, and 507 if the database fails.
+    pub(super) async fn store_file(
+        &mut self,
+        file: NewFile<'_>,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Attachment, Problem> {
+        let NewFile { name, kind, subject, message_bytes } = file;
+        let (site, tenant) = (self.site.clone(), self.client.tenant());
+        self.authorize_file(kind, subject)?;
+        site.server.engine()?;
+        let files = site.files.as_ref().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
+        let (max, mut paid) = (MAX_FILE.max(site.server.hub.limits.max_frame), body.known_length());
+        body::check_length(paid, max)?;
+        if paid > files.budget {
+            return Err(Problem::new(41301, format!("this server has {} bytes for files", files.budget)));
+        }
+        self.caller.spend(1, || name.len() + paid + message_bytes, Now::read())?;
+        self.wait_for(files.check_quota(tenant, paid)).await?;
+
+        let start = body.peek(CHUNK).await?;
+        let (media_type, extension) = rt::unblock(move || sniff(&start)).await;
+        let stored_name = format!("{}.{extension}", unguessable()?);
+        let url = format!("{}/file/{stored_name}", self.url(request));
         let filename = (!name.is_empty()).then(|| {
             name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME))..]
                 .replace(char::is_control, "")
         });
-        let expires_ms = match attachments.put(stored_name, filename, channel, content, tenant).await {
-            Err(refusal) if refusal.code == Code::TooLarge => {
-                return Err(Problem::new(41301, refusal.message))
+        let channel = (kind == Kind::Channel).then(|| subject.to_owned());
+        let mut upload = self.wait_for(files.begin(stored_name, filename, channel, tenant)).await?;
+
+        let mut size = 0;
+        let expires_ms = loop {
+            let chunk = body.take(CHUNK).await?;
+            size += chunk.len();
+            body::check_length(size, max)?;
+            if size > paid {
+                self.throttle(size - std::mem::replace(&mut paid, size)).await?;
             }
-            stored => stored?,
+            self.require_open()?;
+            self.caller.refresh();
+            self.authorize_file(kind, subject)?;
+            if body.is_received() && body.known_length() == 0 {
+                break self.wait_for(upload.finish(chunk)).await?;
+            }
+            self.wait_for(upload.write(chunk)).await?;
         };
         Ok(Attachment {
-            name: if name.is_empty() { format!("attachment.{extension}") } else { name },
+            name: if name.is_empty() { format!("attachment.{extension}") } else { name.to_owned() },
             url,
             media_type: Some(media_type.to_owned()),
-            size: Some(size),
+            size: Some(size as u64),
             expires: u64::try_from(expires_ms / 1000).ok(),
         })
     }
+
+    /// Deletes a file whose message was refused.
+    pub(super) fn discard_file(&self, file: &Attachment) {
+        if let Some((files, (_, name))) = self.site.files.as_ref().zip(file.url.rsplit_once('/')) {
+            files.discard(name.to_owned());
+        }
+    }
+
+    /// Waits until the rate limit admits more bytes of a chunked upload. Refusing them would make a large file fail every time.
+    async fn throttle(&self, bytes: usize) -> Result<(), Problem> {
+        while let Err(refusal) = self.caller.spend(0, || bytes, Now::read()) {
+            let wait = Duration::from_millis(refusal.retry_ms.unwrap_or_default().max(1));
+            let closed = answered(&self.client, || false);
+            self.wait_for(rt::before(Instant::now() + wait, closed)).await;
+            self.require_open()?;
+        }
+        Ok(())
+    }
 }
 
-/// Detects the media type and the file extension of some content.
-fn sniff(content: &[u8]) -> (&'static str, &'static str) {
-    match infer::get(content) {
+/// Detects the media type and the file extension of a file from its first chunk.
+fn sniff(start: &[u8]) -> (&'static str, &'static str) {
+    // The chunk may end within a character.
+    let is_text = || {
+        std::str::from_utf8(start)
+            .err()
+            .is_none_or(|error| error.error_len().is_none() && start.len() == CHUNK)
+    };
+    match infer::get(start) {
         Some(kind) => (kind.mime_type(), kind.extension()),
-        None if std::str::from_utf8(content).is_ok() => ("text/plain", "txt"),
+        None if is_text() => ("text/plain", "txt"),
         None => (UNKNOWN_TYPE, "bin"),
     }
 }

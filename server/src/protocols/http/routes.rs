@@ -1,16 +1,17 @@
 //! The handlers of all addresses.
 
+use super::body::Body;
 use super::commands::{self, Arguments};
 use super::connect::{upgrade, Connect};
-use super::files::{self, Upload};
-use super::ntfy::publication::{self, Draft, Publication};
+use super::files::{self, NewFile};
+use super::ntfy::publication::{self, Draft, Publication, MAX_TEXT};
 use super::ntfy::stream::{self, Subscribe};
 use super::ntfy::{account, message};
 use super::problem::Problem;
 use super::request::{Request, MAX_HEAD};
 use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
 use super::session::{Session, Site};
-use super::{body, metrics, openapi, web};
+use super::{metrics, openapi, web};
 use crate::net::connection::{answered, Protocol};
 use crate::operations::{self, Asker, Call, Outcome, Slow};
 use crate::rt;
@@ -20,10 +21,8 @@ use hubbub_hub::{Batch, Now, Reach};
 use hubbub_shared::access::{Kind, Right, Subject};
 use hubbub_shared::command::{Command, Value, Verb, MAX_ARGS, VERBS};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::limits::MAX_FILE;
 use hubbub_shared::message::Headers;
-use hubbub_shared::names::{channel_str, is_hubs_own};
-use hubbub_shared::notification::Attachment;
+use hubbub_shared::names::channel_str;
 use hubbub_shared::refusal::Refusal;
 use hubbub_shared::reply::{Reply, StatsReply};
 use hubbub_shared::Op;
@@ -39,11 +38,19 @@ impl Session {
     pub(super) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
         let (parts, incoming) = request.into_parts();
         self.is_bulky = false;
-        let mut is_last = true;
-        let result = match Request::new(&parts) {
-            Ok(request) => self.serve(&request, incoming, &mut is_last).await,
-            Err(problem) => Err(problem),
-        };
+        let (mut body, mut is_last) = (Body::new(incoming, &self.client, &self.activity), true);
+        let result = async {
+            let request = Request::new(&parts)?;
+            self.admit(&request).await?;
+            let result = self.serve(&request, &mut body).await;
+            if result.is_err() && request.header("expect").is_none() {
+                // A short body is skipped, so that the connection stays usable.
+                body.skip(MAX_HEAD.min(self.max_body())).await;
+            }
+            is_last = !body.is_received();
+            result
+        }
+        .await;
         self.activity.lock().awaits_head = true;
 
         let mut response = result.unwrap_or_else(|problem| {
@@ -63,42 +70,68 @@ impl Session {
             .with(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
-    /// Authorizes a request, reads its body, and runs its handler. Clears `is_last` once the body is consumed.
-    async fn serve(
-        &mut self,
-        request: &Request<'_>,
-        incoming: Incoming,
-        is_last: &mut bool,
-    ) -> Result<Response, Problem> {
-        self.admit(request).await?;
-        let max = self.max_body(request);
-        if let Err(problem) = self.authorize_head(request) {
-            // A short body is skipped, so that the connection stays usable.
-            *is_last = request.header("expect").is_some()
-                || body::read(incoming, max.min(MAX_HEAD), &self.client, &self.activity).await.is_err();
-            return Err(problem);
-        }
+    /// Authorizes a request, and runs its handler.
+    async fn serve(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, Problem> {
+        self.authorize_head(request)?;
+        let path: Vec<&str> = request.path.iter().map(|part| &**part).collect();
+        let (topic, sequence) = match (request.method, &path[..]) {
+            _ if request.is_upload() => return Box::pin(self.upload(request, body)).await,
+            ("PUT" | "POST", &[topic]) if topic != "v1" => (topic, None),
+            ("PUT" | "POST", &[topic, sequence]) if topic != "v1" => (topic, Some(sequence)),
+            ("GET", &[topic, "publish" | "send" | "trigger"])
+                if !["v1", "static", "file"].contains(&topic) =>
+            {
+                if request.is_head {
+                    return Err(Problem::new(40500, "a HEAD request cannot publish"));
+                }
+                (topic, None)
+            }
+            _ => return Box::pin(self.route(&path, request, body)).await,
+        };
 
-        let body = body::read(incoming, max, &self.client, &self.activity).await;
+        let mut draft = Draft::new(topic, request);
+        let bytes = if self.site.files.is_some() && draft.may_be_file() {
+            self.read_text(body).await?
+        } else {
+            Some(self.read(body).await?)
+        };
+        draft.set_body(bytes.as_deref());
+        let mut publication = self.complete(draft).await?;
+        if let Some(sequence) = sequence {
+            publication.headers.set("sequence", publication::check_sequence(sequence)?);
+        }
+        self.publish(publication, request, body).await
+    }
+
+    fn max_body(&self) -> usize {
+        self.site.server.limits_of(&self.caller).max_frame
+    }
+
+    /// Reads a whole body.
+    async fn read(&mut self, body: &mut Body) -> Result<Bytes, Problem> {
+        let bytes = body.peek_all(self.max_body()).await;
+        self.after_read(bytes).await
+    }
+
+    /// Reads a body, unless it is too long for a text.
+    async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, Problem> {
+        if body.known_length() > MAX_TEXT {
+            return Ok(None);
+        }
+        let start = body.peek(MAX_TEXT + 1).await;
+        Ok(Some(self.after_read(start).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
+    }
+
+    /// Catches up with what has happened to the client during a read, and waits for a turn to parse the bytes.
+    async fn after_read(&mut self, bytes: Result<Bytes, Problem>) -> Result<Bytes, Problem> {
         self.require_open()?;
-        let body = body?;
-        (*is_last, self.is_bulky) = (false, body.bytes.len() >= BULKY);
+        let bytes = bytes?;
+        self.is_bulky = bytes.len() >= BULKY;
         if self.is_bulky {
             rt::turn_of_long_work().await;
         }
         self.caller.refresh();
-        self.route(request, &body.bytes).await
-    }
-
-    fn max_body(&self, request: &Request<'_>) -> usize {
-        let Site { server, files, .. } = &*self.site;
-        let limits = server.limits_of(&self.caller);
-        // Clients that may only log in have other limits.
-        let is_trusted = std::ptr::eq(limits, &server.hub.limits);
-        if is_trusted && files.is_some() && (request.is_upload() || publication::may_be_file(request)) {
-            return limits.max_frame.max(MAX_FILE);
-        }
-        limits.max_frame
+        Ok(bytes)
     }
 
     /// Checks the channels in a request's path, before its body is buffered or parsed.
@@ -106,8 +139,7 @@ impl Session {
         let server = &self.site.server;
         let part = |at: usize| request.path.get(at).map(|part| &**part);
         match (request.method, part(0), part(1)) {
-            _ if request.is_upload() => drop(self.authorize_upload(request)?),
-            // Commands and the Matrix gateway name their channel in the body.
+            // Commands, uploads and the Matrix gateway name their channel elsewhere.
             (_, Some("v1"), _) => {}
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
             ("PUT" | "POST" | "DELETE", Some(topic), _)
@@ -125,33 +157,28 @@ impl Session {
         Ok(())
     }
 
-    /// Checks that the caller may write to the channel or person that an upload is for, and returns the channel.
-    fn authorize_upload(&self, request: &Request<'_>) -> Result<Option<String>, Problem> {
+    /// Stores a file for the channel or person in the query, without publishing a message.
+    async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, Problem> {
         let usage = || Refusal::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
         let Subject { kind, pattern } = request.in_query(&["for"]).ok_or_else(usage)?.parse()?;
         if kind == Kind::Service {
             return Err(usage().into());
         }
-        self.authorize_file(kind, &pattern)?;
-        Ok((kind == Kind::Channel).then(|| pattern.to_string()))
+        let name = request.parameter(publication::names("filename")).unwrap_or_default();
+        let file = NewFile { name: &name, kind, subject: &pattern, message_bytes: 0 };
+        Ok(response::json(&files::Uploaded { attachment: self.store_file(file, request, body).await? }))
     }
 
-    /// Checks that the caller may store a file for a channel or a person.
-    fn authorize_file(&self, kind: Kind, name: &str) -> Result<(), Problem> {
-        self.caller.may(Right::Write, kind, name, &self.site.server.access)?;
-        // Replying to an inbox needs no write permission, so it must not store anything.
-        if is_hubs_own(name) {
-            return Err(Problem::new(40301, "files cannot be sent to inboxes; publish to a channel"));
-        }
-        Ok(())
-    }
-
-    async fn route(&mut self, request: &Request<'_>, body: &Bytes) -> Result<Response, Problem> {
-        let site = self.site.clone();
-        let path: Vec<&str> = request.path.iter().map(|part| &**part).collect();
+    /// Answers a request whose body is never a file.
+    async fn route(
+        &mut self,
+        path: &[&str],
+        request: &Request<'_>,
+        source: &mut Body,
+    ) -> Result<Response, Problem> {
+        let (site, body) = (self.site.clone(), &self.read(source).await?);
         let not_found = || Problem::new(40401, "there is no such page");
-        let read = |topic| self.complete(Draft::new(topic, request, body));
-        let publication = match (request.method, &path[..]) {
+        let publication = match (request.method, path) {
             ("PUT" | "POST", []) => self.complete(Draft::from_json(request, body)?).await?,
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
                 match publication::from_matrix(body, &self.url(request))? {
@@ -168,28 +195,14 @@ impl Session {
             (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
                 return Box::pin(self.route_api(rest, request, body)).await
             }
-            ("GET", [topic, "publish" | "send" | "trigger"]) if !["static", "file"].contains(topic) => {
-                if request.is_head {
-                    return Err(Problem::new(40500, "a HEAD request cannot publish"));
-                }
-                read(topic).await?
-            }
-            ("GET", _) => {
-                return Box::pin(self.route_get(&site, &path, request)).await?.ok_or_else(not_found)
-            }
-            ("PUT" | "POST", [topic]) => read(topic).await?,
-            ("PUT" | "POST", [topic, sequence]) => {
-                let mut publication = read(topic).await?;
-                publication.headers.set("sequence", publication::check_sequence(sequence)?);
-                publication
-            }
+            ("GET", _) => return Box::pin(self.route_get(&site, path, request)).await?.ok_or_else(not_found),
             ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
                 publication::about(topic, "message_clear", sequence)?
             }
             ("DELETE", [topic, sequence]) => return Box::pin(self.delete(topic, sequence)).await,
             _ => return Err(not_found()),
         };
-        self.publish(publication, request, body).await
+        self.publish(publication, request, source).await
     }
 
     /// Answers a request below `/v1`.
@@ -218,12 +231,6 @@ impl Session {
             ("POST", ["account", "token"]) => {
                 let arguments = account::token(&self.caller, body)?;
                 self.run(verb(Op::Token), request, arguments.as_bytes()).await
-            }
-            _ if request.is_upload() => {
-                let name = request.parameter(publication::names("filename")).unwrap_or_default();
-                let channel = self.authorize_upload(request)?;
-                let attachment = self.store_file(&name, channel, body.clone(), 0, request).await?;
-                Ok(response::json(&files::Uploaded { attachment }))
             }
             (_, [name]) => self.run(commands::find(name)?, request, body).await,
             _ => Err(Problem::new(40401, "there is no such page")),
@@ -369,23 +376,22 @@ impl Session {
         &mut self,
         publication: Publication<'_>,
         request: &Request<'_>,
-        body: &Bytes,
+        body: &mut Body,
     ) -> Result<Response, Problem> {
-        let Publication { channel, text, mut headers, due, is_transient, file, reply } = publication;
+        let Publication { channel, text, mut headers, due, is_transient, filename, reply } = publication;
         let reach = if is_transient { Reach::Live } else { Reach::Cluster };
-        let is_prepaid = file.is_some();
-        if let Some((name, _)) = file {
-            let channel = self.site.server.authorize(&self.caller, &channel, Now::read())?.name().to_owned();
-            self.authorize_file(Kind::Channel, &channel)?;
+        let mut file = None;
+        if let Some(name) = &filename {
+            let grant = self.site.server.authorize(&self.caller, &channel, Now::read())?;
             let message_bytes = text.len() + headers.bytes();
-            let stored =
-                Box::pin(self.store_file(&name, Some(channel), body.clone(), message_bytes, request)).await?;
-            headers.set("attachment", &serde_json::to_string(&stored).unwrap_or_default());
+            let new = NewFile { name, kind: Kind::Channel, subject: grant.name(), message_bytes };
+            let stored = file.insert(Box::pin(self.store_file(new, request, body)).await?);
+            headers.set("attachment", &serde_json::to_string(stored).unwrap_or_default());
         }
         let key = headers.get("sequence");
         let about = reply.map_or_else(|| describe(&channel, &headers, &text), str::to_owned);
 
-        self.execute(Some(&about), |server, caller, batch| {
+        let published = self.execute(Some(&about), |server, caller, batch| {
             let arguments = [
                 ("channel", Some(Value::Text(&channel))),
                 ("key", key.as_deref().map(Value::Text)),
@@ -394,7 +400,7 @@ impl Session {
             ];
             let command =
                 ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &about, &arguments);
-            if is_prepaid {
+            if file.is_some() {
                 // It was charged before the file was written. The next batch restores the rate limiter.
                 caller.rate = None;
             }
@@ -404,8 +410,16 @@ impl Session {
                 }
                 None => operations::publish_one(server, caller, &command, reach, batch),
             }
-        })
-        .await
+        });
+        let result = published.await;
+
+        // After any other failure, the message may have been delivered.
+        let status =
+            result.as_ref().map_or_else(Problem::status, |response| response.status().as_u16().into());
+        if let Some(file) = file.filter(|_| (400..500).contains(&status)) {
+            self.discard_file(&file);
+        }
+        result
     }
 
     /// Cancels the scheduled message with a sequence id, and tells subscribers to remove the notification that has it.
@@ -434,7 +448,7 @@ impl Session {
     }
 
     /// The address at which the sender of a request reaches the hub.
-    fn url(&self, request: &Request<'_>) -> String {
+    pub(super) fn url(&self, request: &Request<'_>) -> String {
         if let Some(url) = &self.site.web.base_url {
             return url.clone();
         }
@@ -442,27 +456,6 @@ impl Session {
             || request.header("x-forwarded-proto") == Some("https");
         let scheme = if is_encrypted { "https" } else { "http" };
         format!("{scheme}://{}", request.header("host").unwrap_or_default())
-    }
-
-    /// Charges a file and the `message_bytes` that accompany it to the caller's rate limit, and stores the file.
-    async fn store_file(
-        &self,
-        name: &str,
-        channel: Option<String>,
-        content: Bytes,
-        message_bytes: usize,
-        request: &Request<'_>,
-    ) -> Result<Attachment, Problem> {
-        let Site { server, files, .. } = &*self.site;
-        server.engine()?;
-        let files = files.clone().ok_or_else(|| Problem::new(40014, "this server takes no files"))?;
-        if content.len() > files.budget {
-            return Err(Problem::new(41301, format!("this server has {} bytes for files", files.budget)));
-        }
-        self.caller.spend(1, || name.len() + content.len() + message_bytes, Now::read())?;
-
-        let (base_url, tenant) = (self.url(request), self.client.tenant());
-        self.wait_for(Upload { name: name.to_owned(), channel, content, base_url, tenant }.store(files)).await
     }
 
     /// Runs a command of the hub. Its reply is the response.

@@ -1,7 +1,7 @@
 //! Attachments, stored in chunks so that no transaction is long.
 //!
-//! An attachment is [`create`]d, written one chunk per transaction, and visible once it is [`complete`]. Deleting it hides it
-//! and releases its quota at once; [`purge`] removes its chunks later.
+//! An attachment is [`create`]d, written one chunk per transaction, and visible once it is [`complete`]. An upload counts towards
+//! quotas from then on. Deleting an attachment hides it and releases its quota at once; [`purge`] removes its chunks later.
 
 use crate::{Error, Param, Row, Sql};
 use std::collections::BTreeMap;
@@ -63,15 +63,22 @@ pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
         .map_or(Ok(0), |row| row.get(0))
 }
 
+/// Returns the charged bytes of all attachments, without locking them.
+pub fn total_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
+    usage(sql, TOTAL)
+}
+
+fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
+    let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, $2)
+        ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
+    sql.execute_many(upsert, &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(bytes as i64)]))
+        .map(drop)
+}
+
 /// Creates an incomplete attachment without checking quotas, and returns its id.
 pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
     let NewAttachment { name, filename, channel, owner, created_ms, size, charged } = new;
-    let charge = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, $2)
-        ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
-    sql.execute_many(
-        charge,
-        &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(charged as i64)]),
-    )?;
+    charge(sql, owner, charged)?;
 
     let insert = "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
         VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
@@ -85,9 +92,20 @@ pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Re
     Ok(sql.execute(insert, &[&id, &offset, &data])? > 0)
 }
 
-/// Makes an attachment visible. Returns false if it was deleted.
-pub fn complete(sql: &mut dyn Sql, id: i64) -> Result<bool, Error> {
-    Ok(sql.execute("UPDATE attachment SET state = 1 WHERE id = $1 AND state = 0", &[&id])? > 0)
+/// Restarts the time after which an incomplete attachment is an orphan.
+pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
+    sql.execute("UPDATE attachment SET created_ms = now_ms() WHERE id = $1 AND state = 0", &[&id]).map(drop)
+}
+
+/// Makes an attachment visible that was created without a charge, and charges its owner without checking quotas.
+///
+/// Returns its new creation time, or `None` if it was deleted.
+pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Result<Option<i64>, Error> {
+    let update = "UPDATE attachment SET state = 1, size = $2, charged = $3, created_ms = now_ms()
+        WHERE id = $1 AND state = 0 RETURNING owner, created_ms";
+    let Some(row) = sql.query_opt(update, &[&id, &size, &charged])? else { return Ok(None) };
+    charge(sql, row.get(0)?, charged)?;
+    row.get(1).map(Some)
 }
 
 /// Returns a complete attachment that is younger than `max_age_ms`.
@@ -105,10 +123,11 @@ pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Ve
     sql.query_opt(select, &[&id, &offset])?.map(|row| row.get(0)).transpose()
 }
 
-/// Returns the next few attachments of `owner` after a [`Candidate::cursor`], oldest first.
+/// Returns the next few charged attachments of `owner` after a [`Candidate::cursor`], oldest first.
 pub fn oldest_of(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
-        WHERE owner = $1 AND state < 2 AND (created_ms, id) > ($2, $3) ORDER BY created_ms, id LIMIT 64";
+        WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
+        ORDER BY created_ms, id LIMIT 64";
     sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(candidate).collect()
 }
 
@@ -119,7 +138,7 @@ pub fn oldest_of_others(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Re
     sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(candidate).collect()
 }
 
-/// Returns the ids of some attachments that are older than `max_age_ms`, or still incomplete after `max_upload_ms`.
+/// Returns the ids of some attachments that are older than `max_age_ms`, or incomplete and untouched for `max_upload_ms`.
 pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result<Vec<i64>, Error> {
     let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
         UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1 LIMIT 500";

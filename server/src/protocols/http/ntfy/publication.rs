@@ -37,8 +37,8 @@ pub struct Publication<'a> {
     pub is_transient: bool,
     /// What the response says instead of repeating the message, if its sender speaks another protocol.
     pub reply: Option<&'static str>,
-    /// A file that belongs to it, with its name.
-    pub file: Option<(Cow<'a, str>, Cow<'a, [u8]>)>,
+    /// Set if the body of the request is a file that belongs to it. The name may be empty.
+    pub filename: Option<Cow<'a, str>>,
 }
 
 /// A field by its name in a JSON body, with its names as a parameter.
@@ -81,12 +81,31 @@ pub struct Draft<'r, 'a> {
     /// The fields from a JSON body or a template. They override parameters.
     overrides: Fields,
     body: Cow<'a, [u8]>,
+    /// Whether the body is too long for a text, and was therefore not read.
+    is_long: bool,
 }
 
 impl<'r, 'a> Draft<'r, 'a> {
-    /// Reads a request whose body is the text, a file, or the data of a template.
-    pub fn new(channel: &'a str, request: &'r Request<'a>, body: &'a [u8]) -> Self {
-        Draft { channel: channel.into(), request, overrides: Fields::new(), body: body.into() }
+    /// Reads the head of a request whose body is the text, a file, or the data of a template.
+    pub fn new(channel: &'a str, request: &'r Request<'a>) -> Self {
+        Draft {
+            channel: channel.into(),
+            request,
+            overrides: Fields::new(),
+            body: Cow::default(),
+            is_long: false,
+        }
+    }
+
+    /// Returns whether a body of more than [`MAX_TEXT`] bytes is a file. Neither the `message` of a JSON body nor the data of a
+    /// template is one.
+    pub fn may_be_file(&self) -> bool {
+        !self.request.path.is_empty() && !self.is_push() && self.get("template").is_none()
+    }
+
+    /// Sets the body. `None` stands for a file of more than [`MAX_TEXT`] bytes.
+    pub fn set_body(&mut self, body: Option<&'a [u8]>) {
+        (self.body, self.is_long) = (body.unwrap_or_default().into(), body.is_none());
     }
 
     /// Reads a request whose body is a JSON object. Its `message` takes the place of the body.
@@ -117,7 +136,7 @@ impl<'r, 'a> Draft<'r, 'a> {
         }
         let channel = overrides.remove("topic").unwrap_or_default().into();
         let body = overrides.remove("message").unwrap_or_default().into_bytes().into();
-        Ok(Draft { channel, request, overrides, body })
+        Ok(Draft { channel, request, overrides, body, is_long: false })
     }
 
     /// Takes the body and the templates, if the request has any. The result of the job goes to [`Draft::set_rendered`].
@@ -190,14 +209,6 @@ fn unescape_line_breaks(text: &str) -> String {
         part[..action].replace("\\n", "\n") + &part[action..]
     };
     text.split_inclusive("}}").map(unescape).collect()
-}
-
-/// Whether a long body of this request would be stored as a file.
-pub fn may_be_file(request: &Request<'_>) -> bool {
-    let draft = Draft::new("", request, &[]);
-    matches!((request.method, &request.path[..]), ("PUT" | "POST", [topic]) if topic != "v1")
-        && !draft.is_push()
-        && draft.get("template").is_none()
 }
 
 fn build<'a>(
@@ -285,28 +296,16 @@ fn build<'a>(
         };
         return Ok(publication);
     }
-    // Neither the `message` of a JSON body nor the data of a template is a file.
-    let may_be_file = !fields.request.path.is_empty() && get("template").is_none();
-    let filename = get("filename").filter(|_| may_be_file && linked_file.is_none());
-    let is_long = may_be_file && body.len() > MAX_TEXT;
-    let body = match (filename, is_long) {
-        (None, false) => into_text(body).or_else(|bytes| {
-            if lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none() {
-                Ok(lossy::decode(&bytes).into_owned().into())
-            } else {
-                Err((None, bytes))
-            }
-        }),
-        (filename, _) => Err((filename, body)),
-    };
-    let text = match body {
-        Ok(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()).or(message),
-        Err((name, bytes)) => {
-            publication.file = Some((name.unwrap_or_default(), bytes));
+    let filename = get("filename").filter(|_| fields.may_be_file() && linked_file.is_none());
+    let is_file = filename.is_some() || fields.is_long || body.len() > MAX_TEXT && fields.may_be_file();
+    let text = match (!is_file).then(|| decode_text(body)).flatten() {
+        Some(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()).or(message),
+        None => {
+            publication.filename = Some(filename.unwrap_or_default());
             message
         }
     };
-    let file = publication.file.as_ref().map(|(name, _)| &**name).or(linked_file.as_deref());
+    let file = publication.filename.as_deref().or(linked_file.as_deref());
     publication.text = match (text, file) {
         (Some(text), _) => text.into(),
         (None, Some("")) => "You received a file".into(),
@@ -321,6 +320,17 @@ fn file_name(url: &str) -> String {
     let segments = url.split(['?', '#']).next().unwrap_or_default().split('/').skip(3);
     let last = segments.filter(|segment| !segment.is_empty()).last().unwrap_or("attachment");
     percent_encoding::percent_decode_str(last).decode_utf8_lossy().into_owned()
+}
+
+/// Returns a body as text, unless it is binary.
+fn decode_text(body: Cow<'_, [u8]>) -> Option<Cow<'_, str>> {
+    into_text(body).map_or_else(
+        |bytes| {
+            let is_text = lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none();
+            is_text.then(|| lossy::decode(&bytes).into_owned().into())
+        },
+        Some,
+    )
 }
 
 fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
