@@ -91,6 +91,22 @@ fn polls_and_downloads_keep_the_connection_alive() {
 }
 
 #[test]
+fn pipelined_responses_do_not_wait_for_an_incomplete_request() {
+    let hub = Hub::start();
+    let post = |n: usize| format!("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n{n:03}");
+    let upgrade =
+        "GET /ops/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nSec-WebSocket-Key: a\r\n\r\n";
+    for (last, status) in [("POST /ops HT", None), (upgrade, Some(101)), ("\0\r\n\r\n", Some(400))] {
+        let mut socket = hub.socket();
+        socket.send((0..300).map(post).collect::<String>() + last);
+        for n in 0..300 {
+            assert_eq!(http::read(&mut socket).ok()["message"], format!("{n:03}"));
+        }
+        assert_eq!(status.map(|_| http::read(&mut socket).status), status);
+    }
+}
+
+#[test]
 fn a_client_that_closes_its_side_gets_its_response() {
     let hub = Hub::with(["--keep", "ops=1d"]);
     let mut socket = hub.socket();

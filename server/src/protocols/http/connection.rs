@@ -3,7 +3,7 @@
 use super::request::MAX_HEAD;
 use super::response::{Response, REPLIES};
 use super::session::{Session, Site, Successor};
-use super::transport::{Activity, Transport};
+use super::transport::{Activity, Link, Transport};
 use crate::net::connection::{Input, Protocol, Served, CLOSED_BY_CLIENT};
 use crate::net::writer::{Receiver, Writer};
 use crate::{rt, supervisor};
@@ -59,7 +59,8 @@ impl Protocol for Http {
         let (pipe, client) = (self.pipe.take()?, &self.client);
         let transport =
             Transport::new(writer.hub.clone(), client.clone(), pipe.clone(), std::mem::take(unread));
-        let (activity, successor) = (transport.activity(), Arc::default());
+        let link = transport.link.clone();
+        let (activity, successor) = (link.activity.clone(), Arc::default());
         let session = Session::new(&self.site, writer, client, &pipe, &activity, &successor);
         let next_completion = Arc::<Mutex<_>>::default();
         let service = Service {
@@ -81,6 +82,8 @@ impl Protocol for Http {
         let (writer, client) = (writer.clone(), client.clone());
         let driver = Box::new(Driver {
             http,
+            result: None,
+            link,
             writer,
             client,
             pipe,
@@ -134,6 +137,9 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
 /// Polls hyper's connection.
 struct Driver {
     http: http1::Connection<Transport, Service>,
+    /// How `http` has ended, while its last responses are being sent.
+    result: Option<hyper::Result<()>>,
+    link: Arc<Link>,
     writer: Arc<Writer>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
@@ -187,8 +193,14 @@ impl Driver {
 
     /// Polls the connection to its end. The error is the reason for the list of closed clients.
     fn poll(&mut self, context: &mut Context<'_>, may_idle_out: bool) -> Poll<Result<(), &'static str>> {
-        let Poll::Ready(result) = self.http.poll_unpin(context) else {
-            self.poll_completion(context);
+        if self.result.is_none() {
+            match self.http.poll_unpin(context) {
+                Poll::Ready(result) => self.result = Some(result),
+                Poll::Pending => self.poll_completion(context),
+            }
+        }
+        let is_drained = self.link.poll_drain(context).map_err(|_| "connection reset")?.is_ready();
+        let Some(result) = self.result.take_if(|_| is_drained) else {
             return self.poll_timeout(context, may_idle_out);
         };
         Poll::Ready(match (result, self.activity.lock().failure) {

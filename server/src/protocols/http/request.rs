@@ -91,6 +91,11 @@ impl<'a> Request<'a> {
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
+    /// Returns the names of all headers, in lower case.
+    pub fn header_names(&self) -> impl Iterator<Item = &str> {
+        self.headers.iter().map(|(name, _)| *name)
+    }
+
     /// The last of several headers with the same name.
     pub fn last_header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self.headers.iter().rfind(|(known, _)| known.eq_ignore_ascii_case(name))?;

@@ -20,6 +20,7 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
 use std::future::{poll_fn, Future};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// What HTTP connections share.
@@ -216,11 +217,22 @@ impl Session {
     pub async fn admit(&mut self, request: &Request<'_>) -> Result<(), Problem> {
         let site = self.site.clone();
         let Site { server, web, .. } = &*site;
-        let login = self.in_batch(|this, batch| {
-            this.locate(request, &site, batch)?;
-            this.begin_login(request, server, batch)
-        });
-        if let Some((mut check, given)) = login.await? {
+        let forwarded = proxy::forwarded_for(&web.trusted_proxies, request, self.client.addr.ip());
+        self.is_forwarded |= forwarded.is_some();
+        let given = Credentials::of(request);
+        let login = if self.is_forwarded || self.is_named || !self.is_logged_in_with(&given) {
+            let login = self.in_batch(|this, batch| {
+                this.locate(forwarded, server, batch)?;
+                this.begin_login(given, server, batch)
+            });
+            login.await?
+        } else {
+            // The sender is that of the last request, which needs no batch.
+            self.require_open()?;
+            self.caller.refresh();
+            None
+        };
+        if let Some((mut check, given)) = login {
             loop {
                 answered(&self.client, || !self.client.is_waiting()).await;
                 let polled = self.in_batch(|this, batch| Ok(check.poll(server, &this.client, batch)));
@@ -252,15 +264,17 @@ impl Session {
     }
 
     /// Sets the client's address to that of the request's sender. Fails if the address is banned.
-    fn locate(&mut self, request: &Request<'_>, site: &Site, batch: &mut Batch) -> Result<(), Problem> {
-        let (server, peer) = (&site.server, self.client.addr.ip());
-        let forwarded = proxy::forwarded_for(&site.web.trusted_proxies, request, peer);
-        self.is_forwarded |= forwarded.is_some();
+    fn locate(
+        &mut self,
+        forwarded: Option<IpAddr>,
+        server: &Server,
+        batch: &mut Batch,
+    ) -> Result<(), Problem> {
         if !self.is_forwarded {
             return Ok(());
         }
 
-        let addr = forwarded.unwrap_or(peer);
+        let addr = forwarded.unwrap_or(self.client.addr.ip());
         if addr != self.client.ip() {
             self.client.set_ip(addr);
             // A visitor inherits nothing from the previous one. Even equal credentials must pass the login throttle.
@@ -282,15 +296,20 @@ impl Session {
         }
     }
 
+    /// Returns whether these are the credentials of the last login, and need not be checked again.
+    fn is_logged_in_with(&self, given: &Option<Credentials>) -> bool {
+        *given == self.credentials
+            && (given.is_none() || self.acl_version == self.site.server.access.stamp(None))
+    }
+
     /// Logs in with the credentials of a request, unless they are those of the last one. Returns the check of a password that
     /// has to be awaited.
     fn begin_login(
         &mut self,
-        request: &Request<'_>,
+        mut given: Option<Credentials>,
         server: &Server,
         batch: &mut Batch,
     ) -> Result<Option<(Check, Credentials)>, Problem> {
-        let mut given = Credentials::of(request);
         if !server.access.has_accounts() {
             // There is nothing to prove, but a name is still a name.
             match given.take_if(|given| given.name.is_some()).and_then(|given| given.name) {
@@ -304,7 +323,7 @@ impl Session {
             }
             self.is_named = !self.client.name().as_str().starts_with(UNNAMED);
         }
-        if given == self.credentials && (given.is_none() || self.acl_version == server.access.stamp(None)) {
+        if self.is_logged_in_with(&given) {
             return Ok(None);
         }
 

@@ -13,6 +13,9 @@ use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use std::time::Instant;
 
+/// The bytes of responses to pipelined requests that are collected for one write. A guess: sixty replies to publishes.
+const MAX_COALESCED: usize = 16 << 10;
+
 /// The state that the transport, the request handler and the timeouts of one connection share.
 pub struct Activity {
     /// When a request or a part of its body last arrived, or a part of a response was sent. An incomplete head does not count.
@@ -29,12 +32,27 @@ pub struct Activity {
 
 /// The I/O of one HTTP connection.
 pub struct Transport {
+    pub link: Arc<Link>,
+    /// Bytes that were read, and that hyper has not taken yet.
+    pub unread: Bytes,
+}
+
+/// The socket behind a [`Transport`], which stays accessible while hyper owns that.
+///
+/// The responses to pipelined requests are coalesced, and whoever polls hyper must call [`Link::poll_drain`] afterwards. hyper's
+/// own `pipeline_flush` would buffer streams without a limit, and hold responses back while the next request is incomplete.
+pub struct Link {
     hub: Arc<Hub>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
-    activity: Arc<Mutex<Activity>>,
-    /// Bytes that were read, and that hyper has not taken yet.
-    pub unread: Bytes,
+    pub activity: Arc<Mutex<Activity>>,
+    coalesced: Mutex<Coalesced>,
+}
+
+#[derive(Default)]
+struct Coalesced {
+    bytes: Vec<u8>,
+    needs_flush: bool,
 }
 
 impl Transport {
@@ -48,25 +66,20 @@ impl Transport {
             failure: None,
         };
         let unread = escape_target(&unread).unwrap_or(unread).into();
-        Transport { hub, client, pipe, activity: Arc::new(Mutex::new(activity)), unread }
-    }
-
-    /// Returns the state that it shares.
-    pub fn activity(&self) -> Arc<Mutex<Activity>> {
-        self.activity.clone()
-    }
-
-    fn socket(&self) -> io::Result<&dyn Stream> {
-        self.client.stream().ok_or_else(|| ErrorKind::NotConnected.into())
+        let activity = Arc::new(Mutex::new(activity));
+        Transport {
+            link: Arc::new(Link { hub, client, pipe, activity, coalesced: Mutex::default() }),
+            unread,
+        }
     }
 
     /// Reads once into `buffer`, and keeps what does not fit.
     fn try_read(&mut self, buffer: &mut ReadBufCursor<'_>) -> io::Result<()> {
         let mut received = lent_buffer();
-        let result = self.socket()?.try_read(&mut received);
-        self.hub.counters.bytes_in.add(received.len() as u64);
+        let result = self.link.socket()?.try_read(&mut received);
+        self.link.hub.counters.bytes_in.add(received.len() as u64);
 
-        let mut activity = self.activity.lock();
+        let mut activity = self.link.activity.lock();
         activity.requests_since_read = 0;
         let escaped = activity.awaits_head.then(|| escape_target(&received)).flatten();
         let bytes = escaped.as_deref().unwrap_or(&received);
@@ -75,6 +88,59 @@ impl Transport {
         self.unread = Bytes::copy_from_slice(later);
         return_buffer(received);
         result.map(drop)
+    }
+}
+
+impl Link {
+    /// Sends the coalesced responses.
+    pub fn poll_drain(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let coalesced = &mut *self.coalesced.lock();
+        while !coalesced.bytes.is_empty() {
+            let written = ready!(self.poll_write(context, &[IoSlice::new(&coalesced.bytes)]))?;
+            if written == 0 {
+                return Poll::Ready(Err(ErrorKind::WriteZero.into()));
+            }
+            coalesced.bytes = coalesced.bytes.split_off(written);
+        }
+        if coalesced.needs_flush {
+            ready!(self.poll_flush(context))?;
+            *coalesced = Coalesced::default();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Holds a part of a response back if others are likely to follow at once. Returns its length if it has.
+    fn coalesce(&self, slices: &[IoSlice<'_>]) -> Option<usize> {
+        let is_pipelined = self.activity.lock().requests_since_read > 1;
+        let (mut coalesced, length) = (self.coalesced.lock(), slices.iter().map(|slice| slice.len()).sum());
+        if !is_pipelined && coalesced.bytes.is_empty() || coalesced.bytes.len() + length > MAX_COALESCED {
+            return None;
+        }
+        for slice in slices {
+            coalesced.bytes.extend_from_slice(slice);
+        }
+        coalesced.needs_flush = true;
+        Some(length)
+    }
+
+    fn poll_write(&self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let written = ready!(self.poll_with(context, |socket| socket.try_write(slices)))?;
+        self.activity.lock().last_progress = Instant::now();
+        self.hub.counters.bytes_out.add(written as u64);
+        self.pipe.note_forwarded(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_with(context, |socket| socket.try_flush()))?;
+        if self.pipe.note_flushed() {
+            self.client.has_room();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn socket(&self) -> io::Result<&dyn Stream> {
+        self.client.stream().ok_or_else(|| ErrorKind::NotConnected.into())
     }
 
     /// Tries `write` until it does not block.
@@ -109,7 +175,7 @@ impl Read for Transport {
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
         // A client that the hub has closed is at its end.
-        if !self.client.outbox.is_open() {
+        if !self.link.client.outbox.is_open() {
             return Poll::Ready(Ok(()));
         }
         if !self.unread.is_empty() {
@@ -124,10 +190,10 @@ impl Read for Transport {
 
         loop {
             // Each read waits for the reactor, so that other connections get their turn.
-            ready!(self.socket()?.poll_readable(context));
+            ready!(self.link.socket()?.poll_readable(context));
             let Err(error) = self.try_read(&mut buffer) else { return Poll::Ready(Ok(())) };
-            if let Some(failure) = read_failure(&error, &self.client) {
-                self.activity.lock().failure = Some(failure);
+            if let Some(failure) = read_failure(&error, &self.link.client) {
+                self.link.activity.lock().failure = Some(failure);
                 return Poll::Ready(Err(error));
             }
         }
@@ -144,11 +210,11 @@ impl Write for Transport {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(self.poll_with(context, |socket| socket.try_write(slices)))?;
-        self.activity.lock().last_progress = Instant::now();
-        self.hub.counters.bytes_out.add(written as u64);
-        self.pipe.note_forwarded(written);
-        Poll::Ready(Ok(written))
+        if let Some(length) = self.link.coalesce(slices) {
+            return Poll::Ready(Ok(length));
+        }
+        ready!(self.link.poll_drain(context))?;
+        self.link.poll_write(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -156,15 +222,15 @@ impl Write for Transport {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_with(context, |socket| socket.try_flush()))?;
-        if self.pipe.note_flushed() {
-            self.client.has_room();
+        if self.link.coalesced.lock().needs_flush {
+            return Poll::Ready(Ok(()));
         }
-        Poll::Ready(Ok(()))
+        self.link.poll_flush(context)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.socket().map(|socket| socket.shutdown(Shutdown::Write)))
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.link.poll_drain(context))?;
+        Poll::Ready(self.link.socket().map(|socket| socket.shutdown(Shutdown::Write)))
     }
 }
 

@@ -45,6 +45,11 @@ pub struct Publication<'a> {
 macro_rules! names {
     ($($field:literal: $($name:literal)+;)*) => {
         const NAMES: &[(&str, &[&str])] = &[$(($field, &[$($name),+])),*];
+
+        /// Returns whether a header, in lower case, is the name of a field.
+        fn is_field(header: &str) -> bool {
+            matches!(header, $($($name)|+)|*)
+        }
     };
 }
 
@@ -78,6 +83,8 @@ pub struct Draft<'r, 'a> {
     /// The channel.
     pub channel: Cow<'a, str>,
     request: &'r Request<'a>,
+    /// Whether the head of the request may have fields. Most have none, and are spared the lookups.
+    has_parameters: bool,
     /// The fields from a JSON body or a template. They override parameters.
     overrides: Fields,
     body: Cow<'a, [u8]>,
@@ -91,6 +98,7 @@ impl<'r, 'a> Draft<'r, 'a> {
         Draft {
             channel: channel.into(),
             request,
+            has_parameters: request.pairs().next().is_some() || request.header_names().any(is_field),
             overrides: Fields::new(),
             body: Cow::default(),
             is_long: false,
@@ -136,7 +144,7 @@ impl<'r, 'a> Draft<'r, 'a> {
         }
         let channel = overrides.remove("topic").unwrap_or_default().into();
         let body = overrides.remove("message").unwrap_or_default().into_bytes().into();
-        Ok(Draft { channel, request, overrides, body, is_long: false })
+        Ok(Draft { channel, overrides, body, ..Draft::new("", request) })
     }
 
     /// Takes the body and the templates, if the request has any. The result of the job goes to [`Draft::set_rendered`].
@@ -173,6 +181,7 @@ impl<'r, 'a> Draft<'r, 'a> {
     fn get(&self, field: &str) -> Option<Cow<'a, str>> {
         let text = match (self.overrides.get(field), field) {
             (Some(text), _) => text.clone().into(),
+            (None, _) if !self.has_parameters => return None,
             (None, "priority") => self.request.priority()?,
             // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON has its own.
             (None, "message") => unescape_line_breaks(&self.request.parameter(names(field))?).into(),
