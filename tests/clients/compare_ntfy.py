@@ -231,6 +231,22 @@ for text in [
     "{{add 1 .n}} {{sub .n 1}} {{mul .n 2}} {{div .n 2}} {{mod .n 2}} {{max 1 .n}} {{min 1 .n}}",
     '{{round .f 1}} {{floor .f}} {{ceil .f}}',
     r'{{"\\"}} {{"\u00fc!"}} {{`\d`}} {{"}}"}}',
+    '{{sha1sum .s}} {{sha256sum .s}} {{sha512sum .s}} {{adler32sum .s}} {{b64enc .s}} {{b64dec "YSBi"}}',
+    r'{{regexMatch "^a\\s" .s}} {{regexMatch "(" .s}} {{regexFind "[b-z]+" .s}} {{regexQuoteMeta "1.2-(x)"}}',
+    '{{regexFindAll "[0-9]" "a1b2c3" 2}} {{mustRegexFindAll "x*" "axb" -1}} {{regexFindAll "z" .s -1}}',
+    '{{regexReplaceAll "a(x*)(?P<e>b)" "-ab-axxb-" "${1}W$e$$"}} {{regexReplaceAllLiteral "b*" "abc" "$1"}}',
+    '{{regexSplit "z+" "pizza" -1}} {{regexSplit "" "abc" -1 | len}} {{regexSplit "," ",a,b," -1 | toJSON}}',
+    '{{regexSplit "," "a,b,c" 2}} {{regexSplit "," "a" 0}} {{regexSplit "," "" -1 | len}}',
+    '{{mustRegexMatch "(" .s}}',
+    '{{regexFind "(" .s}}',
+    '{{date "Monday Mon January Jan Month 2006 06 01 1 02 _2 2 002 15 03 3 04 4 05 5 PM pm" 1772719389}}',
+    '{{dateInZone "MST Z07:00 -07:00 -0700 -07 05.000 05.999" 12345678 "UTC"}} {{htmlDate 0}} {{htmlDateInZone 0 "UTC"}}',
+    '{{$t := toDate "2006-01-02T15:04:05Z07:00" "2026-03-05T14:03:09.25+02:00"}}{{$t}} {{unixEpoch $t}} {{date "15:04:05.00" $t}}',
+    '{{toDate "2 Jan 06 3:04PM" "5 Mar 26 2:03PM" | dateModify "-1.5h" | dateModify "x"}} {{toDate "2006" "x"}}',
+    '{{duration "95"}} {{duration "3600"}} {{durationRound "2h10m5s"}} {{durationRound "2400h10m5s"}} {{durationRound "1h"}}',
+    '{{now | dateModify "-90m" | durationRound}} {{now | dateModify "-90m" | ago | trunc 5}} {{now | date "2006" | len}}',
+    '{{mustToDate "2006" "x"}}',
+    '{{now | mustDateModify "x"}}',
     "{{if .none}}x{{end}}",
     "{{if}}",
     "{{unknown}}",
@@ -312,7 +328,10 @@ publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, differs=("`At`", {"schedule
 publish(headers={"At": "yesterday"}, differs=("`At`", {"code": 40004}))
 publish(headers={"Actions": "view, a=b, https://c,"}, differs=("`Actions`", {"message": "hi"}))
 template("{{.id}} {{eq .n 5}}", ("numbers in templates", {"message": "12345678 true"}))
-template('{{sha1sum "a"}}', ("template functions", {"code": 40043}))
+template('{{until 2}}', ("template functions", {"code": 40043}))
+template('{{dateInZone "15" 0 "Europe/Berlin"}}', ("times in templates", {"code": 40045}))
+template('{{date "2006" .id}}', ("times in templates", {"message": "1970"}))
+template('{{regexMatch "(?i)ü" "Ü"}}', ("regular expressions", {"message": "false"}))
 publish(query={"tpl": "1", "tags": "{{.n}}"}, body=DATA, differs=("templated fields", {"tags": ["5"]}))
 publish(query={"tpl": "grafana", "t": "mine"}, body={"title": "CPU"}, differs=("built-in templates", {"title": "mine"}))
 

@@ -2,10 +2,13 @@
 //! than its arguments charges the sandbox's budget before it allocates.
 
 use super::sandbox::{charge, weight};
+use base64::prelude::{Engine, BASE64_STANDARD};
 use gtmpl_ng::{funcs, Func, FuncError, Number, NumberKind, Value};
 use serde_json::Value as Json;
+use sha1::Sha1;
+use sha2::{Digest, Sha256, Sha512};
 
-type Result<T = Value> = std::result::Result<T, FuncError>;
+pub type Result<T = Value> = std::result::Result<T, FuncError>;
 
 /// How much escaping can enlarge a text: `\u003C` for `<`.
 const MAX_ESCAPE: usize = 6;
@@ -38,6 +41,13 @@ pub const ALL: &[(&str, Func)] = &[
     ("splitList", split_list),
     ("join", join),
     ("toJSON", |args| expanding(args, |args| Ok(format!("{}", to_json(&exactly::<1>(args)?[0])).into()))),
+    // Hashes and encodings.
+    ("sha1sum", |args| strings(args, |[text]| hex(&Sha1::digest(text)))),
+    ("sha256sum", |args| strings(args, |[text]| hex(&Sha256::digest(text)))),
+    ("sha512sum", |args| strings(args, |[text]| hex(&Sha512::digest(text)))),
+    ("adler32sum", |args| strings(args, |[text]| adler2::adler32_slice(text.as_bytes()).to_string())),
+    ("b64enc", |args| strings(args, |[text]| BASE64_STANDARD.encode(text))),
+    ("b64dec", |args| strings(args, |[text]| decode_base64(&text))),
     // Conditions.
     ("default", |args| funcs::or(&args.iter().rev().cloned().collect::<Vec<_>>())),
     ("coalesce", funcs::or),
@@ -91,11 +101,11 @@ fn to_json(value: &Value) -> Json {
     }
 }
 
-fn error(message: &str) -> FuncError {
+pub fn error(message: &str) -> FuncError {
     FuncError::Generic(message.to_owned())
 }
 
-fn exactly<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
+pub fn exactly<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
     args.try_into().map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
 
@@ -105,7 +115,7 @@ fn expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Resul
     function(args)
 }
 
-fn strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
+pub fn strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
     expanding(args, |args| Ok(function(exactly(args)?.each_ref().map(text)).into()))
 }
 
@@ -115,7 +125,7 @@ fn integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Result {
     result.map(Into::into).ok_or_else(|| error("overflow, or division by zero"))
 }
 
-fn text(value: &Value) -> String {
+pub fn text(value: &Value) -> String {
     match value {
         Value::Nil | Value::NoValue => String::new(),
         other => other.to_string(),
@@ -134,7 +144,7 @@ fn float(value: &Value) -> f64 {
     }
 }
 
-fn integer(value: &Value) -> i64 {
+pub fn integer(value: &Value) -> i64 {
     let exact = if let Value::Number(number) = value { number.as_i64() } else { None };
     exact.unwrap_or_else(|| float(value) as i64)
 }
@@ -180,6 +190,21 @@ fn printf(args: &[Value]) -> Result {
         *operand = operand.to_string().into();
     }
     funcs::printf(&args)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
+}
+
+/// As in Sprig, the result for an invalid text is the error message.
+fn decode_base64(text: &str) -> String {
+    BASE64_STANDARD
+        .decode(text)
+        .map_or_else(|why| why.to_string(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn title(text: &str) -> String {

@@ -1,7 +1,9 @@
 //! Turns the JSON that other programs send into the fields of a message, with Go templates or a built-in format. Rendering
 //! blocks, so the handler runs it on a worker thread.
 
+mod dates;
 mod functions;
+mod regex;
 mod sandbox;
 mod webhooks;
 

@@ -6,7 +6,7 @@
 
 use super::super::super::problem::Problem;
 use super::super::publication::MAX_TEXT;
-use super::functions;
+use super::{dates, functions, regex};
 use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -27,19 +27,21 @@ const METER: &str = "_meter";
 thread_local! {
     /// What is left of [`MAX_COPIED`]. gtmpl takes function pointers, which cannot capture it.
     static BUDGET: Cell<usize> = const { Cell::new(0) };
+    /// When [`MAX_TIME`] is over.
+    static DEADLINE: Cell<Instant> = Cell::new(Instant::now());
 }
 
 /// The data and the limits that the templates of one message share. A thread uses one at a time.
 pub struct Sandbox {
     data: Context,
-    deadline: Instant,
 }
 
 impl Sandbox {
     /// Starts the clock, and resets this thread's memory budget.
     pub fn new(data: serde_json::Value) -> Sandbox {
         BUDGET.set(MAX_COPIED);
-        Sandbox { data: Context::from(functions::from_json(data)), deadline: Instant::now() + MAX_TIME }
+        DEADLINE.set(Instant::now() + MAX_TIME);
+        Sandbox { data: Context::from(functions::from_json(data)) }
     }
 
     /// Renders a template. The errors have ntfy's codes.
@@ -51,9 +53,11 @@ impl Sandbox {
         // The budget replaces gtmpl's limit on the results of functions.
         let limits = Limits::unlimited()
             .with_total_iterations(MAX_ITERATIONS)
-            .with_deadline(self.deadline.saturating_duration_since(Instant::now()));
+            .with_deadline(DEADLINE.get().saturating_duration_since(Instant::now()));
         let mut template = Template::with_limits(limits);
-        template.add_funcs(functions::ALL);
+        for functions in [functions::ALL, dates::ALL, regex::ALL] {
+            template.add_funcs(functions);
+        }
         template.add_func(METER, meter);
         template.parse(instrument(source)?).map_err(|error| problem(40043, &error))?;
 
@@ -72,6 +76,14 @@ impl Sandbox {
 pub fn charge(bytes: usize) -> Result<(), FuncError> {
     let left = BUDGET.get().checked_sub(bytes);
     BUDGET.set(left.ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?);
+    Ok(())
+}
+
+/// Fails if the time is up. gtmpl does not check that while a function runs.
+pub fn check_deadline() -> Result<(), FuncError> {
+    if Instant::now() > DEADLINE.get() {
+        return Err(FuncError::Generic("the template takes too long".to_owned()));
+    }
     Ok(())
 }
 
@@ -260,6 +272,8 @@ mod tests {
             r#"{{replace "y" .big .big}}"#.to_owned(),
             r#"{{splitList "y" .big | len}}"#.to_owned(),
             r#"{{repeat 1000000000 "x"}}"#.to_owned(),
+            r#"{{regexReplaceAllLiteral "y" (trunc 100 .big) .big}}"#.to_owned(),
+            r#"{{regexReplaceAll "y+" (trunc 9999 .big) (repeat 9999 "$0")}}"#.to_owned(),
         ] {
             let problem = render(&source).expect_err(&source);
             assert!(problem.message.contains("too much memory"), "{source:.40}: {problem:?}");
@@ -273,6 +287,10 @@ mod tests {
             ("{{range 9999}}{{range 9999}}{{end}}{{end}}".to_owned(), 40045),
             (r#"{{printf "%999999d" .list}}"#.to_owned(), 40045),
             ("{{.big}}".to_owned(), 40041),
+            (r#"{{regexFind "(y{999}){999}" "y"}}"#.to_owned(), 40045),
+            (r#"{{regexFind "y{500}z" .big}}"#.to_owned(), 40045),
+            (r#"{{date "2006" 9000000000000000000}}"#.to_owned(), 40045),
+            (r#"{{dateInZone "15" 0 "Europe/Berlin"}}"#.to_owned(), 40045),
             (r#"{{"\x"}}"#.to_owned(), 40043),
             ("{{print (1).(1).}}".to_owned(), 40043),
             ("{{print 1..}}".to_owned(), 40043),

@@ -1,0 +1,292 @@
+//! Sprig's functions for dates and durations, and Go's layouts. gtmpl has no type for a time, so a time is the text that Go prints
+//! for one.
+
+use super::functions::{error, exactly, integer, text, Result};
+use super::sandbox::charge;
+use chrono::format::{parse_and_remainder, Parsed, StrftimeItems};
+use chrono::{DateTime, Datelike, FixedOffset, Local, NaiveDate, TimeDelta, TimeZone, Timelike, Utc};
+use gtmpl_ng::{Func, Value};
+use hubbub_shared::duration;
+
+type Time = DateTime<FixedOffset>;
+
+/// The layout in which Go prints a time.
+const PRINTED: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
+/// The result of `toDate` for a text that does not fit its layout.
+const ZERO_TIME: &str = "0001-01-01 00:00:00 +0000 UTC";
+const ISO_DATE: &str = "2006-01-02";
+/// How much longer than its layout a formatted time can be: `12` for `1`.
+const MAX_GROWTH: usize = 2;
+
+/// The functions.
+pub const ALL: &[(&str, Func)] = &[
+    ("now", |args| exactly::<0>(args).and_then(|_| print(now()))),
+    ("date", |args| exactly(args).and_then(|[layout, time]| format_in(&text(layout), time, "Local"))),
+    ("dateInZone", date_in_zone),
+    ("htmlDate", |args| exactly(args).and_then(|[time]| format_in(ISO_DATE, time, "Local"))),
+    ("htmlDateInZone", |args| exactly(args).and_then(|[time, zone]| format_in(ISO_DATE, time, &text(zone)))),
+    ("unixEpoch", |args| exactly(args).and_then(|[time]| Ok(strict(time)?.timestamp().to_string().into()))),
+    ("dateModify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), print)),
+    // The spelling of an example in ntfy's documentation.
+    ("date_modify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), print)),
+    ("mustDateModify", must_modify),
+    ("toDate", |args| to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), print)),
+    ("mustToDate", |args| print(to_date(args)?.ok_or_else(|| error("the text does not fit the layout"))?)),
+    ("ago", |args| exactly(args).and_then(|[time]| Ok(ago(lenient(time)?).into()))),
+    ("duration", |args| {
+        exactly(args).map(|[seconds]| print_seconds(text(seconds).parse().unwrap_or(0)).into())
+    }),
+    ("durationRound", |args| exactly(args).map(|[value]| round_duration(value).into())),
+];
+
+/// An element of a layout.
+#[derive(Clone, Copy)]
+enum Element {
+    /// A field, with its `strftime` specifier.
+    Field(&'static str),
+    /// The offset from UTC, with its specifier, and whether UTC is written as `Z`.
+    Offset(&'static str, bool),
+    /// The abbreviation of the time zone.
+    Zone,
+    /// The fraction of a second: its separator, its digits, and whether trailing zeros are left out.
+    Fraction(char, usize, bool),
+    Literal(char),
+}
+
+/// The fields of Go's reference time. Each precedes those that are its prefix.
+const FIELDS: [(&str, &str); 21] = [
+    ("January", "%B"),
+    ("Jan", "%b"),
+    ("Monday", "%A"),
+    ("Mon", "%a"),
+    ("2006", "%Y"),
+    ("002", "%j"),
+    ("01", "%m"),
+    ("02", "%d"),
+    ("03", "%I"),
+    ("04", "%M"),
+    ("05", "%S"),
+    ("06", "%y"),
+    ("15", "%H"),
+    ("_2", "%e"),
+    ("1", "%-m"),
+    ("2", "%-d"),
+    ("3", "%-I"),
+    ("4", "%-M"),
+    ("5", "%-S"),
+    ("PM", "%p"),
+    ("pm", "%P"),
+];
+const OFFSETS: [(&str, &str); 4] = [("07:00:00", "%::z"), ("07:00", "%:z"), ("0700", "%z"), ("07", "%:::z")];
+
+/// Splits a layout into its elements.
+fn elements(mut layout: &str) -> impl Iterator<Item = Element> + '_ {
+    std::iter::from_fn(move || {
+        let (element, length) = first_element(layout)?;
+        layout = &layout[length..];
+        Some(element)
+    })
+}
+
+/// Returns the first element of a layout, and its length in bytes.
+fn first_element(layout: &str) -> Option<(Element, usize)> {
+    let first = layout.chars().next()?;
+    let rest = &layout[first.len_utf8()..];
+    let special = match first {
+        '-' | 'Z' => OFFSETS
+            .iter()
+            .find(|(name, _)| rest.starts_with(name))
+            .map(|(name, specifier)| (Element::Offset(specifier, first == 'Z'), 1 + name.len())),
+        '.' | ',' => ['0', '9'].into_iter().find_map(|digit| {
+            let after = rest.trim_start_matches(digit);
+            let digits = rest.len() - after.len();
+            let is_fraction = digits > 0 && !after.starts_with(|c: char| c.is_ascii_digit());
+            is_fraction.then_some((Element::Fraction(first, digits.min(9), digit == '9'), 1 + digits))
+        }),
+        'M' if rest.starts_with("ST") => Some((Element::Zone, 3)),
+        '_' if rest.starts_with("2006") => Some((Element::Literal('_'), 1)),
+        _ => None,
+    };
+    // `Month` and `Janet` are ordinary words.
+    let is_word = |name: &str| {
+        ["Jan", "Mon"].contains(&name) && layout[3..].starts_with(|c: char| c.is_ascii_lowercase())
+    };
+    let field = || {
+        let (name, specifier) = FIELDS.iter().find(|(name, _)| layout.starts_with(name) && !is_word(name))?;
+        Some((Element::Field(specifier), name.len()))
+    };
+    special.or_else(field).or(Some((Element::Literal(first), first.len_utf8())))
+}
+
+fn format(layout: &str, time: Time) -> Result {
+    if !(0..=9999).contains(&time.year()) {
+        return Err(out_of_range());
+    }
+    charge(MAX_GROWTH * layout.len())?;
+
+    let (mut out, is_utc) = (String::new(), time.offset().local_minus_utc() == 0);
+    for element in elements(layout) {
+        match element {
+            Element::Offset(_, true) if is_utc => out.push('Z'),
+            Element::Field(specifier) | Element::Offset(specifier, _) => {
+                out += &time.format(specifier).to_string()
+            }
+            Element::Zone if is_utc => out += "UTC",
+            Element::Zone => out += &time.format("%z").to_string(),
+            Element::Fraction(separator, digits, is_trimmed) => {
+                let fraction = &format!("{separator}{:09}", time.nanosecond())[..=digits];
+                out += if is_trimmed {
+                    fraction.trim_end_matches('0').trim_end_matches(separator)
+                } else {
+                    fraction
+                };
+            }
+            Element::Literal(c) => out.push(c),
+        }
+    }
+    Ok(out.into())
+}
+
+/// Parses a time. It is local unless the text has an offset, and the fields that it lacks are those of January 1 of the year 0.
+fn parse(layout: &str, mut text: &str) -> Option<Time> {
+    let mut parsed = Parsed::new();
+    for element in elements(layout) {
+        let specifier = match element {
+            // Seconds may always have a fraction.
+            Element::Field("%S" | "%-S") => "%S%.f",
+            Element::Field(specifier) => specifier,
+            Element::Offset(..) => "%#z",
+            Element::Fraction(separator, ..) => {
+                let digits = text
+                    .strip_prefix(separator)
+                    .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+                text = digits.map_or(text, |digits| digits.trim_start_matches(|c: char| c.is_ascii_digit()));
+                continue;
+            }
+            Element::Zone if text.starts_with(['+', '-']) => "%#z",
+            Element::Zone => {
+                // As in Go, an abbreviation says nothing about the offset.
+                text = text.trim_start_matches(|c: char| c.is_ascii_uppercase());
+                let _ = parsed.set_offset(0);
+                continue;
+            }
+            Element::Literal(c) => {
+                text = text.strip_prefix(c)?;
+                continue;
+            }
+        };
+        text = parse_and_remainder(&mut parsed, text, StrftimeItems::new(specifier)).ok()?;
+    }
+
+    let short_year = parsed.year_mod_100().map(|year| year + if year < 69 { 2000 } else { 1900 });
+    let year = parsed.year().or(short_year).unwrap_or(0);
+    let date = match parsed.ordinal() {
+        Some(day) => NaiveDate::from_yo_opt(year, day),
+        None => NaiveDate::from_ymd_opt(year, parsed.month().unwrap_or(1), parsed.day().unwrap_or(1)),
+    };
+    let hour = 12 * parsed.hour_div_12().unwrap_or(0) + parsed.hour_mod_12().unwrap_or(0);
+    let [minute, second, nanosecond] =
+        [parsed.minute(), parsed.second(), parsed.nanosecond()].map(Option::unwrap_or_default);
+    let date = date.filter(|_| text.is_empty() && (0..=9999).contains(&year))?;
+    let naive = date.and_hms_nano_opt(hour, minute, second, nanosecond)?;
+    match parsed.offset() {
+        Some(seconds) => FixedOffset::east_opt(seconds)?.from_local_datetime(&naive).single(),
+        None => Local.from_local_datetime(&naive).earliest().map(|time| time.fixed_offset()),
+    }
+}
+
+fn now() -> Time {
+    Local::now().fixed_offset()
+}
+
+fn print(time: Time) -> Result {
+    format(PRINTED, time)
+}
+
+fn out_of_range() -> gtmpl_ng::FuncError {
+    error("the year must be 0 to 9999")
+}
+
+/// Reads the result of `now` or `toDate`.
+fn strict(value: &Value) -> Result<Time> {
+    parse(PRINTED, &text(value))
+        .ok_or_else(|| error("a time is expected, such as the result of now or toDate"))
+}
+
+/// Reads a time or Unix seconds. As in Sprig, anything else is the current time.
+fn lenient(value: &Value) -> Result<Time> {
+    let Value::Number(_) = value else { return Ok(strict(value).unwrap_or_else(|_| now())) };
+    let time = DateTime::from_timestamp(integer(value), 0);
+    time.filter(|time| (0..=9999).contains(&time.year()))
+        .map(|time| time.fixed_offset())
+        .ok_or_else(out_of_range)
+}
+
+fn format_in(layout: &str, time: &Value, zone: &str) -> Result {
+    let time = lenient(time)?;
+    match zone {
+        "Local" => format(layout, time.with_timezone(&Local).fixed_offset()),
+        "UTC" | "" => format(layout, time.with_timezone(&Utc).fixed_offset()),
+        _ => Err(error("the time zones are UTC and Local, which the server's TZ sets")),
+    }
+}
+
+fn date_in_zone(args: &[Value]) -> Result {
+    let [layout, time, zone] = exactly(args)?;
+    format_in(&text(layout), time, &text(zone))
+}
+
+fn to_date(args: &[Value]) -> Result<Option<Time>> {
+    let [layout, date] = exactly(args)?.each_ref().map(text);
+    Ok(parse(&layout, &date))
+}
+
+/// Parses a duration such as `-1.5h`.
+fn signed_duration(text: &str) -> Option<TimeDelta> {
+    let length =
+        TimeDelta::from_std(duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text)).ok()?).ok()?;
+    Some(if text.starts_with('-') { -length } else { length })
+}
+
+/// Adds a duration to a time. Returns `None` if the duration is invalid.
+fn modify(args: &[Value]) -> Result<Option<Time>> {
+    let [change, time] = exactly(args)?;
+    let time = strict(time)?;
+    Ok(signed_duration(&text(change)).and_then(|change| time.checked_add_signed(change)))
+}
+
+fn must_modify(args: &[Value]) -> Result {
+    print(modify(args)?.ok_or_else(|| error("a duration such as -1.5h is expected"))?)
+}
+
+fn ago(time: Time) -> String {
+    print_seconds(((now() - time).num_milliseconds() + 500).div_euclid(1000))
+}
+
+/// Prints a duration as Go does: `1h0m5s`.
+fn print_seconds(seconds: i64) -> String {
+    let (sign, all) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
+    match (all / 3600, all / 60 % 60, all % 60) {
+        (0, 0, seconds) => format!("{sign}{seconds}s"),
+        (0, minutes, seconds) => format!("{sign}{minutes}m{seconds}s"),
+        (hours, minutes, seconds) => format!("{sign}{hours}h{minutes}m{seconds}s"),
+    }
+}
+
+/// Prints a duration, nanoseconds, or the age of a time, in the largest unit that it exceeds.
+fn round_duration(value: &Value) -> String {
+    const DAY: i64 = 86_400;
+    const UNITS: [(i64, &str); 6] =
+        [(365 * DAY, "y"), (30 * DAY, "mo"), (DAY, "d"), (3600, "h"), (60, "m"), (1, "s")];
+    let length = match (value, strict(value)) {
+        (Value::Number(_), _) => TimeDelta::nanoseconds(integer(value)),
+        (_, Ok(time)) => now() - time,
+        _ => signed_duration(&text(value)).unwrap_or_default(),
+    }
+    .abs();
+    let unit = UNITS.iter().find(|(seconds, _)| length > TimeDelta::seconds(*seconds));
+    unit.map_or_else(
+        || "0s".to_owned(),
+        |(seconds, name)| format!("{}{name}", length.num_seconds() / seconds),
+    )
+}

@@ -1,0 +1,133 @@
+//! Sprig's functions for regular expressions. A search takes time in proportion to the sizes of the text and of the expression, so
+//! their product is limited, and the sandbox's deadline is checked between searches.
+
+use super::functions::{error, exactly, integer, strings, text, Result};
+use super::sandbox::{charge, check_deadline};
+use gtmpl_ng::{Func, Value};
+use regex_lite::{Regex, RegexBuilder};
+
+/// Bytes of an expression.
+const MAX_PATTERN: usize = 4 << 10;
+/// Capture groups of an expression. Each state of a search holds the offsets of all.
+const MAX_GROUPS: usize = 32;
+/// Bytes of a compiled expression, in the steps in which it is measured. One state has about 32.
+const PROGRAM_SIZES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
+/// Bytes of the text times bytes of the compiled expression. A guess at a second.
+const MAX_SEARCH: usize = 1 << 29;
+
+/// The functions. Except for `regexMatch`, each fails like its `must` form.
+pub const ALL: &[(&str, Func)] = &[
+    ("regexMatch", is_match),
+    ("mustRegexMatch", must_match),
+    ("regexFind", find),
+    ("mustRegexFind", find),
+    ("regexFindAll", find_all),
+    ("mustRegexFindAll", find_all),
+    ("regexReplaceAll", |args| replace_all(args, true)),
+    ("mustRegexReplaceAll", |args| replace_all(args, true)),
+    ("regexReplaceAllLiteral", |args| replace_all(args, false)),
+    ("mustRegexReplaceAllLiteral", |args| replace_all(args, false)),
+    ("regexSplit", split),
+    ("mustRegexSplit", split),
+    ("regexQuoteMeta", |args| strings(args, |[text]| quote_meta(&text))),
+];
+
+/// Compiles an expression for searches in `haystack`. The outer error is an exceeded limit, the inner one an invalid expression.
+fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
+    check_deadline()?;
+    if pattern.len() > MAX_PATTERN {
+        return Err(error("the regular expression is too long"));
+    }
+    let build = |size| RegexBuilder::new(pattern).size_limit(size).build();
+    let [smaller @ .., largest] = PROGRAM_SIZES;
+    let fitting = smaller.into_iter().find_map(|size| Some((build(size).ok()?, size)));
+    let (regex, size) = match fitting.map_or_else(|| build(largest).map(|regex| (regex, largest)), Ok) {
+        Ok(compiled) => compiled,
+        Err(why) => return Ok(Err(error(&format!("in the regular expression: {why}")))),
+    };
+    if regex.captures_len() > MAX_GROUPS + 1 || haystack.len().saturating_mul(size) > MAX_SEARCH {
+        return Err(error("the regular expression is too complex for this text"));
+    }
+    Ok(Ok(regex))
+}
+
+/// An invalid expression matches nothing.
+fn is_match(args: &[Value]) -> Result {
+    let [pattern, haystack] = exactly(args)?.each_ref().map(text);
+    Ok(compile(&pattern, &haystack)?.is_ok_and(|regex| regex.is_match(&haystack)).into())
+}
+
+fn must_match(args: &[Value]) -> Result {
+    let [pattern, haystack] = exactly(args)?.each_ref().map(text);
+    Ok(compile(&pattern, &haystack)??.is_match(&haystack).into())
+}
+
+fn find(args: &[Value]) -> Result {
+    let [pattern, haystack] = exactly(args)?.each_ref().map(text);
+    Ok(compile(&pattern, &haystack)??.find(&haystack).map_or("", |found| found.as_str()).into())
+}
+
+/// Returns the expression, the text, and the most results. A negative count is no limit.
+fn with_count(args: &[Value]) -> Result<(Regex, String, usize)> {
+    let [pattern, haystack, count] = exactly(args)?;
+    let haystack = text(haystack);
+    Ok((
+        compile(&text(pattern), &haystack)??,
+        haystack,
+        usize::try_from(integer(count)).unwrap_or(usize::MAX),
+    ))
+}
+
+fn list_item(part: &str) -> Result {
+    check_deadline()?;
+    charge(size_of::<Value>() + part.len())?;
+    Ok(part.into())
+}
+
+fn find_all(args: &[Value]) -> Result {
+    let (regex, haystack, count) = with_count(args)?;
+    let items: Result<_> =
+        regex.find_iter(&haystack).take(count).map(|found| list_item(found.as_str())).collect();
+    items.map(Value::Array)
+}
+
+/// As in Go, an empty match at either end of the text does not split it.
+fn split(args: &[Value]) -> Result {
+    let (regex, haystack, count) = with_count(args)?;
+    let Some(cuts) = count.checked_sub(1) else { return Ok(Value::Array(Vec::new())) };
+    let inner = regex.find_iter(&haystack).filter(|found| found.end() > 0 && found.start() < haystack.len());
+
+    let (mut parts, mut start) = (Vec::new(), 0);
+    for found in inner.take(cuts) {
+        parts.push(list_item(&haystack[start..found.start()])?);
+        start = found.end();
+    }
+    parts.push(list_item(&haystack[start..])?);
+    Ok(Value::Array(parts))
+}
+
+/// With `expands`, `$1` and `${name}` in the replacement stand for groups.
+fn replace_all(args: &[Value], expands: bool) -> Result {
+    let [pattern, haystack, replacement] = exactly(args)?.each_ref().map(text);
+    let regex = compile(&pattern, &haystack)??;
+    let references = if expands { replacement.matches('$').count() } else { 0 };
+
+    let (mut replaced, mut start) = (String::new(), 0);
+    for groups in regex.captures_iter(&haystack) {
+        let found = groups.get(0).expect("group 0 is the match").range();
+        check_deadline()?;
+        charge(replacement.len() + references * found.len())?;
+        replaced.push_str(&haystack[start..found.start]);
+        if expands {
+            groups.expand(&replacement, &mut replaced);
+        } else {
+            replaced.push_str(&replacement);
+        }
+        start = found.end;
+    }
+    Ok((replaced + &haystack[start..]).into())
+}
+
+fn quote_meta(text: &str) -> String {
+    text.chars().flat_map(|c| r"\.+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c])).collect()
+}
