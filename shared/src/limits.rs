@@ -200,6 +200,11 @@ impl Limits {
     pub fn max_message(&self) -> usize {
         self.max_queue / 2
     }
+
+    /// The same for a binary payload. It leaves room for Base64, so that the raw bytes may be as many as those of a text.
+    pub fn max_binary_message(&self) -> usize {
+        self.max_queue / 4 * 3
+    }
 }
 
 impl Default for Limits {

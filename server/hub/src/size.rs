@@ -18,7 +18,7 @@ const SMALL: usize = 16 << 10;
 ///
 /// # Errors
 ///
-/// `too-large` above [`Limits::max_message`], and `too-many` if memory is too short to queue the message.
+/// `too-large` above [`Limits::max_message`] or [`Limits::max_binary_message`], and `too-many` if memory is too short to queue the message.
 #[inline]
 pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) -> Result<(), Refusal> {
     let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
@@ -27,7 +27,7 @@ pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) 
     }
     match payload {
         Payload::Text(text) | Payload::Json(text) => check_large([text, headers], 0, max),
-        Payload::Bytes(bytes) => check_large(["", headers], base64_len(bytes), max),
+        Payload::Bytes(bytes) => check_large(["", headers], base64_len(bytes), limits.max_binary_message()),
     }
 }
 

@@ -79,7 +79,7 @@ impl Server {
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.allowance);
         Server {
-            strangers_limits: Limits { max_line, max_frame, ..hub.limits.clone() },
+            strangers_limits: Limits { max_line, max_frame, max_packet: max_frame, ..hub.limits.clone() },
             channel_sync: ChannelSync::new(hub.clone(), cluster.clone(), quotas.clone()).into(),
             quotas,
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),

@@ -171,7 +171,9 @@ impl Protocol for Connect {
                 break;
             }
             self.caller.refresh();
-            let (before, max) = (used, self.server.limits_of(&self.caller).max_frame);
+            let (before, limits) = (used, self.server.limits_of(&self.caller));
+            // A message of MQTT may hold several packets, so a small `max_packet` does not lower the limit.
+            let max = if self.is_lines { limits.max_frame } else { limits.max_frame.max(limits.max_packet) };
             // Messages that follow each other run together: what they publish to one channel is written once.
             while used - before < TOGETHER && !self.is_over {
                 let Some((received, length)) = self.decoder.next(&unread[used..], max) else { break };
