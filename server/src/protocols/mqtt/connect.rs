@@ -82,8 +82,9 @@ impl Connecting {
             reason::BAD_AUTHENTICATION_METHOD,
             "log in with a password, a token or a certificate",
         )?;
-        let has_id = !connect.client_id.is_empty() || connect.is_clean || self.wire.is_v5;
-        ensure(has_id, reason::BAD_CLIENT_ID, "a persistent session needs a client id")?;
+        let has_id =
+            !connect.client_id.is_empty() || self.wire.is_v5 || connect.is_clean && version != Version::V31;
+        ensure(has_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions need a client id")?;
         if self.check.is_none() {
             self.check =
                 server.identify(client, connect.user, &String::from_utf8_lossy(connect.password), batch)?;

@@ -12,7 +12,7 @@ pub const NO_LOCAL: u8 = 0x04;
 pub const KEEPS_RETAIN: u8 = 0x08;
 
 /// What the filter of a shared subscription begins with.
-const SHARE: &str = "$share/";
+pub const SHARE: &str = "$share/";
 
 /// One subscription.
 #[derive(Debug, Clone, PartialEq)]

@@ -3,7 +3,7 @@
 
 use super::filter::{self, NO_LOCAL};
 use super::packet::property::*;
-use super::packet::reason::{BAD_TOPIC, MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
+use super::packet::reason::{MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
 use super::packet::*;
 use crate::translate::is_printable;
 
@@ -151,7 +151,7 @@ pub fn read(bytes: &[u8], version: Version, max: usize) -> Result<Option<(Packet
 #[inline]
 pub fn check_topic(topic: &str) -> Result<()> {
     let is_good = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
-    ensure(is_good, BAD_TOPIC, "a message needs a topic without wildcards and control characters")
+    ensure(is_good, MALFORMED, "a message needs a topic without wildcards and control characters")
 }
 
 struct Reader<'a> {
@@ -197,7 +197,7 @@ impl<'a> Reader<'a> {
             }
             SUBSCRIBE => {
                 let (packet, id) =
-                    (self.packet_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
+                    (self.request_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
                 let filters = self.filters(|reader| {
                     let (filter, options) = (reader.filter()?, reader.byte()?);
                     let is_good = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
@@ -213,19 +213,19 @@ impl<'a> Reader<'a> {
                 Packet::Subscribe(packet, id.unwrap_or(0), filters)
             }
             UNSUBSCRIBE => {
-                let (packet, _) = (self.packet_id()?, self.properties(&[])?);
+                let (packet, _) = (self.request_id()?, self.properties(&[])?);
                 Packet::Unsubscribe(packet, self.filters(Reader::filter)?)
             }
             PINGREQ => Packet::Ping,
             DISCONNECT => {
-                let (reason, properties) = self.reason(&[SESSION_EXPIRY, REASON_STRING])?;
+                let (reason, properties) = self.reason(&[SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE])?;
                 Packet::Disconnect(reason, properties.number(SESSION_EXPIRY))
             }
             _ => {
-                return Err(Failure(
-                    MALFORMED,
-                    format!("no packet of a client begins with {kind:#04x}").into(),
-                ))
+                // Either the type is not for clients to send, or its flags are wrong.
+                let is_for_clients = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
+                let reason = if is_for_clients { MALFORMED } else { PROTOCOL_ERROR };
+                return Err(Failure(reason, format!("no packet of a client begins with {kind:#04x}").into()));
             }
         })
     }
@@ -279,6 +279,7 @@ impl<'a> Reader<'a> {
 
     fn filter(&mut self) -> Result<&'a str> {
         let text = self.text()?;
+        ensure(text.chars().all(is_printable), MALFORMED, "a filter must not have control characters")?;
         ensure(filter::is_well_formed(text), MALFORMED, "filters are like a/+/c, a/# and $share/GROUP/a")?;
         Ok(text)
     }
@@ -340,7 +341,9 @@ impl<'a> Reader<'a> {
                 ensure(is_good, PROTOCOL_ERROR, "a response topic must be a topic without wildcards")?;
                 return Ok(Value::Text(topic));
             }
-            CONTENT_TYPE | REASON_STRING | AUTHENTICATION_METHOD => return self.text().map(Value::Text),
+            CONTENT_TYPE | REASON_STRING | SERVER_REFERENCE | AUTHENTICATION_METHOD => {
+                return self.text().map(Value::Text)
+            }
             CORRELATION_DATA | AUTHENTICATION_DATA => return self.bytes().map(Value::Bytes),
             PAYLOAD_FORMAT | REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => {
                 (self.byte()?.into(), 0..=1)
@@ -379,6 +382,11 @@ impl<'a> Reader<'a> {
     fn packet_id(&mut self) -> Result<u16> {
         let id = self.short()?;
         ensure(id > 0, PROTOCOL_ERROR, "a packet id must not be 0").map(|()| id)
+    }
+
+    /// Reads the packet id of `SUBSCRIBE` or `UNSUBSCRIBE`, for which mosquitto has another reason code.
+    fn request_id(&mut self) -> Result<u16> {
+        self.packet_id().map_err(|Failure(_, why)| Failure(MALFORMED, why))
     }
 
     #[inline]

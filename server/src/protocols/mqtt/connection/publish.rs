@@ -1,5 +1,6 @@
 //! The messages that an MQTT client publishes: collects them into runs, retains them, and notes their acknowledgements.
 
+use super::super::filter::SHARE;
 use super::super::message;
 use super::super::packet::reason::*;
 use super::super::packet::*;
@@ -65,7 +66,11 @@ impl Connection {
                 self.answers.push(Answer::Ack(PUBREC, packet, SUCCESS));
                 return Ok(());
             }
-            draft = messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft);
+            draft = if topic.starts_with(SHARE) {
+                Err(Refusal::new(Code::NotAllowed, "$share/ is for filters; publish to the topic itself"))
+            } else {
+                messages.run.begin(topic, &TOPICS, &self.caller, server, batch).and(draft)
+            };
         }
         if message.qos == 2 {
             let unreleased = self.session.state.lock().received.len();
