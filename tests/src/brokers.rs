@@ -93,7 +93,8 @@ impl Mqtt {
         body
     }
 
-    fn packet(&mut self) -> (u8, Vec<u8>) {
+    /// The first byte and the body of the next packet.
+    pub fn packet(&mut self) -> (u8, Vec<u8>) {
         let (kind, mut length) = (self.socket.bytes(1)[0], 0);
         for shift in [0, 7, 14, 21] {
             let byte = self.socket.bytes(1)[0];

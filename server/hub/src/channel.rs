@@ -267,6 +267,26 @@ impl Channel {
         Ok(fan_out.receivers)
     }
 
+    /// Queues a run to a member of one group, here or else on another server. Returns whether the group has one.
+    pub(crate) fn redeliver(
+        &self,
+        run: &Run<'_>,
+        group: &str,
+        matcher: &Matcher,
+        batch: &mut Batch,
+    ) -> Result<bool, Dead> {
+        let wanted = Wanted { plain: false, groups: &[group] };
+        if self.deliver(run, &Publisher::named(run.from, Reach::Server), wanted, matcher, batch)? > 0 {
+            return Ok(true);
+        }
+
+        let (state, nodes) = (self.state.lock(), matcher.matching(&self.name).nodes);
+        let exact = state.remote.iter().flat_map(|shares| shares.iter());
+        let wild: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+        let shares = exact.chain(wild.iter().flat_map(|shares| shares.iter()));
+        Ok(remote::send_to_group(run, shares, group, batch))
+    }
+
     /// Replaces the list of subscribers on other servers.
     pub fn set_remote(&self, shares: RemoteShares) {
         self.state.lock().remote = (!shares.is_empty()).then(|| Box::new(shares));

@@ -335,6 +335,21 @@ impl ChannelManager {
         self.deliver_as(run, &Publisher::named(run.from, Reach::Server), wanted, batch)
     }
 
+    /// Queues a run that a member of `group` has left unacknowledged to another member on any server. Nobody else gets it, and
+    /// it is not added to the history. Returns whether there is such a member.
+    ///
+    /// # Errors
+    /// `too-many` if there is no room for the channel.
+    pub fn redeliver(&self, run: &Run<'_>, group: &str, batch: &mut Batch) -> Result<bool, Refusal> {
+        let mut channel = self.open_for(run.channel, 0, || IdleChannels::PEERS, batch.now)?;
+        loop {
+            match channel.redeliver(run, group, &self.matcher, batch) {
+                Ok(is_served) => return Ok(is_served),
+                Err(Dead) => channel = self.reopen(&channel, batch.now)?,
+            }
+        }
+    }
+
     fn deliver_as(
         &self,
         run: &Run<'_>,

@@ -197,6 +197,9 @@ pub trait Handler: Send + Sync {
         None
     }
 
+    /// Receives the internal name of the subscription's group, whenever it joins one.
+    fn set_group(&self, _group: &Arc<str>) {}
+
     /// Whether a group may choose it for the next message.
     fn wants_more(&self) -> bool {
         true

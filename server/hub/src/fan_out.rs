@@ -428,7 +428,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 let skip = |Member { client, handler, .. }: &Member| {
                     let has_enough =
                         || handler.as_ref().map_or_else(|| gets_them(client), |own| !own.wants_more());
-                    let skip = self.is_left_out(client) || !client.outbox.is_open() || has_enough();
+                    let acl = handler.as_ref().and_then(|handler| handler.filter());
+                    let skip = self.is_left_out(client)
+                        || !client.outbox.is_open()
+                        || has_enough()
+                        || acl.is_some_and(|acl| !acl.passes(self.head.0.channel, self.batch));
                     skipped.set(skipped.get() + usize::from(skip));
                     skip
                 };

@@ -130,6 +130,18 @@ pub fn send<'a>(
     receivers
 }
 
+/// Queues the run to one server that has members of `group`, for that group only. Returns whether there is such a server.
+pub fn send_to_group<'a>(
+    run: &Run<'_>,
+    shares: impl Iterator<Item = &'a RemoteShare> + Clone,
+    group: &'a str,
+    batch: &mut Batch,
+) -> bool {
+    let Some(server) = pick(shares, group, run.first_id.place) else { return false };
+    queue(run, &[Target { server, plain: false, groups: SmallVec::from_slice(&[group]) }], batch);
+    true
+}
+
 fn queue(run: &Run<'_>, targets: &[Target<'_>], batch: &mut Batch) {
     let encode = |target: &Target<'_>, out: &mut Vec<u8>| {
         let wanted = Wanted { plain: target.plain, groups: &target.groups };

@@ -72,6 +72,9 @@ impl Subscribers {
                 self.groups.len() - 1
             });
             let group = &mut self.groups[at];
+            if let Some(handler) = &subscription.handler {
+                handler.set_group(name);
+            }
             group.members.insert((client.key, number), member());
             if let (Some(durable), Some(terms)) = (&group.durable, subscription.terms) {
                 durable.join(client, terms);
@@ -219,7 +222,7 @@ impl Group {
 }
 
 /// Chooses the next member among groups with the same name. Those for which `skip` returns true are left out.
-pub fn pick<'a>(groups: &[&'a Group], skip: impl Fn(&Member) -> bool) -> Option<&'a Member> {
+pub fn pick<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> Option<&'a Member> {
     let turn = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();
     let member = |mut n: usize| {

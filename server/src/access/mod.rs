@@ -378,6 +378,12 @@ impl Access {
         self.records().token_of(login).is_some()
     }
 
+    /// Returns a text that is equal for the logins of one account if their tokens restrict them in the same way.
+    pub fn scope(&self, login: Option<&Login>) -> String {
+        let records = self.records();
+        records.token_of(login).map_or("*".into(), |can| can.iter().map(|rule| format!("{rule}\n")).collect())
+    }
+
     /// Returns whether an account was ever created. Deleting the last account does not open the hub again.
     pub fn has_accounts(&self) -> bool {
         self.records().has_accounts()

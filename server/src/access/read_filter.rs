@@ -27,15 +27,9 @@ pub struct ReadFilter {
 impl ReadFilter {
     /// Creates the filter for a client whose login does not change any more.
     ///
-    /// Returns `None` for a subscription that must be allowed as a whole: one without wildcards, one to the hub's own channels,
-    /// and one in a group. Other servers choose a group's member without its ACLs, so a filtered message would be lost.
-    pub fn new(
-        access: &Arc<Access>,
-        client: &Client,
-        pattern: &Pattern,
-        is_in_group: bool,
-    ) -> Option<ReadFilter> {
-        (pattern.is_wild() && !is_in_group && !is_hubs_own(pattern.as_str())).then(|| ReadFilter {
+    /// Returns `None` for a subscription that must be allowed as a whole: one without wildcards, or to the hub's own channels.
+    pub fn new(access: &Arc<Access>, client: &Client, pattern: &Pattern) -> Option<ReadFilter> {
+        (pattern.is_wild() && !is_hubs_own(pattern.as_str())).then(|| ReadFilter {
             access: access.clone(),
             login: client.login(),
             pattern: pattern.clone(),

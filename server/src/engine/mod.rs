@@ -25,7 +25,7 @@ pub use history::{Entry, Page, Seek};
 pub use inbox::Inboxes;
 pub use poller::{Poller, Refresh};
 pub use queue::{Claimed, Consumer, Queue};
-pub use tail::follow_commits;
+pub use tail::{await_commits, follow_commits};
 pub use timer::Timer;
 
 use crate::cluster::hints::Hints;

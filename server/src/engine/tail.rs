@@ -19,6 +19,8 @@ const PAGE: usize = 1_000;
 const PAGE_BYTES: usize = 2 << 20;
 /// The delay after a failed read. A guess.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How often [`await_commits`] checks the position, so that deliveries need not notify anybody. A guess at one read.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Reads the database whenever the server is behind, and periodically in case it has missed the last commit.
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
@@ -47,6 +49,24 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
             Ok((head, page)) => deliver(&writer, after, head, &page).await,
             Err(_) => rt::sleep(RETRY_DELAY).await,
         }
+    }
+}
+
+/// Waits until this server has delivered the durable messages that are committed now. Returns at once if the database cannot
+/// be read, but callers need a timeout in case it fails later.
+pub async fn await_commits(store: &Store, hub: &Hub) {
+    let tail = &hub.channels.tail;
+    if tail.origin().is_none() {
+        return;
+    }
+    let head = store.query(Tenant::default().id, |reader| history::last_position(reader));
+    let Ok(head) = head.await else { return };
+    let is_behind = || tail.lock().position() < head;
+    if is_behind() {
+        tail.request_read();
+    }
+    while is_behind() {
+        rt::sleep(CATCH_UP_INTERVAL).await;
     }
 }
 

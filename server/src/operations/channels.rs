@@ -75,7 +75,8 @@ impl super::Server {
         for (n, subscription) in new.iter().enumerate() {
             let mut subscription = subscription.clone();
             if let (Some(name), None) = (subscription.group.clone(), subscription.terms) {
-                subscription.group = Some(self.queue_group(client, &subscription.pattern, &name));
+                subscription.group =
+                    Some(self.queue_group(client.login().as_deref(), &subscription.pattern, &name));
                 subscription.group_name = Some(name);
             }
             if let Err(refusal) = channels.subscribe(client, subscription, max, batch.now) {

@@ -13,7 +13,7 @@ use hubbub_hub::groups::Key;
 use hubbub_hub::{Batch, Client, Login, Principal, Since, Subscription};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::limits::MAX_NAME_BYTES;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{is_hubs_own, Pattern};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_shared::reply::HistoryReply;
 use hubbub_store::repository::channels::Metadata;
@@ -146,9 +146,17 @@ impl Server {
     ///
     /// A member takes messages away from the other members. So accounts share a group only if they may write to its
     /// channels, and the groups of other principals are private to them.
-    pub fn queue_group(&self, client: &Client, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
-        if !self.may_share_groups(client, pattern) {
-            return digest(&[&client.principal().namespace(), group]).into();
+    ///
+    /// Members that may read only a part of the pattern share a group only with those that have the same rights. Servers are
+    /// chosen without the ACLs of their members, so a message would otherwise be lost for the members that may read it.
+    pub fn queue_group(&self, login: Option<&Login>, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
+        let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
+        let is_filtered = pattern.is_wild() && !is_hubs_own(pattern.as_str());
+        if is_filtered && !self.access.may_see(login, Kind::Channel, pattern.as_str()) {
+            return digest(&[&principal.namespace(), group, &self.access.scope(login)]).into();
+        }
+        if !self.may_share_groups(principal, pattern) {
+            return digest(&[&principal.namespace(), group]).into();
         }
         // No client can spell the name of a private group, because a name of that length is always hashed.
         if group.len() < MAX_NAME_BYTES {
@@ -160,7 +168,7 @@ impl Server {
     /// Moves a subscription into the group that the client's current rights select, if that is another one.
     pub(super) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, batch: &mut Batch) {
         let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else { return };
-        let group = self.queue_group(client, &subscription.pattern, name);
+        let group = self.queue_group(client.login().as_deref(), &subscription.pattern, name);
         if group == *current {
             return;
         }
@@ -172,10 +180,9 @@ impl Server {
         }
     }
 
-    fn may_share_groups(&self, client: &Client, pattern: &Pattern) -> bool {
-        let principal = client.principal();
-        let is_trusted = principal != Principal::Anonymous || !self.access.has_accounts();
-        self.access.is_plain() || is_trusted && self.may_write(&principal, pattern)
+    fn may_share_groups(&self, principal: &Principal, pattern: &Pattern) -> bool {
+        let is_trusted = *principal != Principal::Anonymous || !self.access.has_accounts();
+        self.access.is_plain() || is_trusted && self.may_write(principal, pattern)
     }
 
     pub(super) fn may_write(&self, principal: &Principal, pattern: &Pattern) -> bool {

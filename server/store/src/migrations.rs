@@ -30,6 +30,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/021_channel_order.sql"),
     include_str!("../migrations/022_attachment_filename.sql"),
     UNICODE_NAMES,
+    include_str!("../migrations/024_subscription_versions.sql"),
     // Append here.
 ];
 

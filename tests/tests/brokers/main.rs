@@ -7,8 +7,10 @@ mod crossing;
 mod mqtt;
 mod names;
 mod nats;
+mod retained;
 mod rights;
 mod sessions;
+mod shared;
 mod tours;
 
 /// The options for a port of each.

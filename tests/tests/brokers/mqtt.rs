@@ -132,10 +132,38 @@ fn one_client_subscribes_to_five_thousand_retained_topics() {
 }
 
 #[test]
+fn pipelined_subscriptions_are_all_acknowledged_and_get_their_retained_messages() {
+    let (hub, numbers) = (Hub::start(), 1..=200_u8);
+    let mut writer = Connect::default().to(&hub);
+    let publish = |n| packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]);
+    writer.socket.send(numbers.clone().flat_map(publish).collect::<Vec<u8>>());
+    writer.nothing_more();
+
+    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.to(&hub);
+    let subscribe = |n| packet(0x82, &[&[0, n, 0], &text(&format!("+/{n}/#")), &[1]]);
+    reader.socket.send(numbers.clone().flat_map(subscribe).collect::<Vec<u8>>());
+    let (mut acknowledged, mut retained) = (0, 0);
+    while retained < *numbers.end() {
+        match reader.packet() {
+            (0x90, body) => {
+                acknowledged += 1;
+                assert_eq!(body, [0, acknowledged, 0, 1]);
+            }
+            found => {
+                retained += 1;
+                assert_eq!(found, (0x31, [&text(&format!("home/{retained}/state"))[..], b"\0on"].concat()));
+                assert!(retained <= acknowledged);
+            }
+        }
+    }
+    reader.nothing_more();
+}
+
+#[test]
 fn a_device_list_and_a_camera_image_fit_by_default() {
     let hub = Hub::start();
     let devices = r#"{"ieee_address":"0x00158d0001","type":"Router"},"#.repeat(45_000).into_bytes();
-    for (topic, payload) in [("devices", devices), ("camera", noise(1, 3_000_000))] {
+    for (topic, payload) in [("devices", devices), ("camera", noise(1, (4 << 20) - 16))] {
         let [mut writer, mut live, mut late] = [(); 3].map(|()| Connect::default().to(&hub));
         let body = [&text(topic)[..], &[0], &payload].concat();
         live.subscribe(topic, 0);
@@ -222,6 +250,22 @@ fn the_frames_of_a_websocket_may_cut_packets_anywhere() {
         let expected = [b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07", &message[..]].concat();
         assert_eq!(socket.bytes(expected.len()), expected);
     }
+}
+
+#[test]
+fn a_websocket_carries_packets_up_to_the_packet_limit() {
+    let hub = Hub::with(["--max-frame", "1KiB", "--max-packet", "8KiB"]);
+    let mut socket = hub.stream("/mqtt", &UPGRADE);
+    let header = |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
+    let all = [
+        packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
+        packet(0x32, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
+    ]
+    .concat();
+    socket.send([header(all.len()), all].concat());
+    assert_eq!(socket.bytes(12), b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01");
+    socket.send(header(9_000));
+    assert_eq!(socket.bytes(4)[2..], 1009_u16.to_be_bytes());
 }
 
 #[test]

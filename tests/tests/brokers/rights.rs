@@ -2,7 +2,7 @@
 
 use crate::PORTS;
 use hubbub_tests::brokers::{Connect, Nats};
-use hubbub_tests::{Client, Hub};
+use hubbub_tests::{Client, Cluster, Hub};
 
 const REFUSED: u8 = 0x87;
 
@@ -42,7 +42,7 @@ fn mqtt_clients_read_and_write_only_what_they_may() {
     assert_eq!(Connect { will: Some(("secret", 0)), ..ann }.to(&hub).code, 0);
     assert_eq!(client.publish("secret", "x", true), REFUSED);
     root.subscribe("secret", 0);
-    for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/+/a", "$sys/#"] {
+    for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/secret/+", "$sys/#"] {
         assert_eq!(client.subscribe(filter, 0), REFUSED, "{filter}");
     }
     // `team` itself is not among hers, neither retained nor live.
@@ -82,7 +82,7 @@ fn nats_clients_read_and_write_only_what_they_may() {
     let mut client = Nats::to(&hub, &token(&mut admin, "ann"));
     let refused =
         |what: &str, subject: &str| format!("-ERR 'Permissions Violation for {what} to \"{subject}\"'");
-    for subject in ["secret", ">", "*.a", "_INBOX.>", "$sys.>"] {
+    for subject in ["secret", "secret.>", "*", "_INBOX.>", "$sys.>"] {
         assert_eq!(client.say(&format!("SUB {subject} g 1")), refused("Subscription", subject));
     }
     assert_eq!(client.say("PUB secret 0|"), refused("Publish", "secret"));
@@ -137,6 +137,33 @@ fn a_wildcard_delivers_the_permitted_subset_and_follows_the_rules() {
             assert_eq!(subjects.map(|it| it.replace('.', "/")).collect::<Vec<_>>(), topics, "{rule}");
         }
     }
+}
+
+#[test]
+fn a_shared_wildcard_delivers_the_permitted_subset_and_loses_nothing_for_others() {
+    let cluster = Cluster::joined(2);
+    let (near, far) = (cluster.hub(0), cluster.hub(1));
+    let mut admin = near.operator();
+    admin.ask("account add root role=admin").ok();
+    // The same account, so the narrow tokens would be in one private group if their rights did not count.
+    let [root, team, one] =
+        ["root", "root can=read=team.>", "root can=read=team.a"].map(|of| token(&mut admin, of));
+    let [mut all, mut first, mut second, mut narrow] =
+        [(&root, far), (&team, far), (&team, far), (&one, near)].map(|(token, hub)| {
+            let mut member = Connect { token, ..Connect::default() }.to(hub);
+            assert_eq!(member.subscribe("$share/g/+/#", 1), 1);
+            member
+        });
+
+    let mut writer = Connect { token: &root, ..Connect::default() }.to(near);
+    let topics = ["secret/a", "team/b", "team/a", "secret/b"];
+    assert_eq!(topics.map(|topic| writer.publish(topic, "x", false)), [0; 4]);
+    assert_eq!(topics.map(|_| all.take()), topics.map(|topic| format!("{topic} x")));
+    let mut shared = [first.take(), second.take()];
+    shared.sort();
+    assert_eq!(shared, ["team/a x", "team/b x"]);
+    assert_eq!(narrow.take(), "team/a x");
+    [first, second, narrow].iter_mut().for_each(|member| member.nothing_more());
 }
 
 #[test]

@@ -13,6 +13,7 @@ on_every_store!(
     a_takeover_repeats_only_what_was_not_acknowledged,
     a_new_subscription_gets_what_another_server_has_buffered,
     an_absent_member_collects_as_soon_as_the_last_connected_one_leaves,
+    servers_read_only_the_subscriptions_that_have_changed,
     a_message_with_qos_2_writes_only_its_packet_id,
     an_early_pubrel_does_not_overtake_its_packet_id,
     another_server_publishes_a_delayed_will_and_expires_the_session,
@@ -136,6 +137,25 @@ fn an_absent_member_collects_as_soon_as_the_last_connected_one_leaves(disk: &Dis
     let mut away = APP.to(&hub);
     assert_eq!(away.take(), "jobs later");
     away.nothing_more();
+}
+
+fn servers_read_only_the_subscriptions_that_have_changed(disk: &Disk) {
+    let hub = disk.hub().start();
+    let (mut app, mut sender) = (APP.to(&hub), client(&hub));
+    assert_eq!(["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)), [1; 3]);
+    // A server that read the row again would follow this.
+    disk.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
+    app.subscribe("lowered", 0);
+    app.socket.send(packet(0xa2, &[&[0, 2, 0], &text("ended")]));
+    app.expect(0xb0);
+    // It gets the number of the ended one.
+    app.subscribe("new", 1);
+    app.leave();
+
+    for topic in ["kept", "forged", "lowered", "ended", "new"] {
+        sender.publish(topic, "x", false);
+    }
+    assert_eq!(disk.sql("SELECT channel FROM job WHERE channel IS NOT NULL ORDER BY id"), ["kept", "new"]);
 }
 
 fn a_message_with_qos_2_writes_only_its_packet_id(disk: &Disk) {

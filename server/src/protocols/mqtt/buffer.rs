@@ -30,6 +30,8 @@ pub enum Write {
     Enqueue(Run),
     /// Stores the state of a connection's queue.
     Progress(Fence, Progress),
+    /// Queues messages for other members of their shared subscriptions.
+    Redeliver(Vec<Entry>),
     /// Changes a session. If there is a hold, its connection is closed when that fails.
     Change(Key, Fence, Vec<Change>, Option<PendingCommand>),
 }
@@ -86,6 +88,7 @@ impl Write {
             Write::Progress(_, progress) => {
                 progress.add.len() + progress.update.len() + progress.remove.len()
             }
+            Write::Redeliver(entries) => entries.len(),
             Write::Change(_, _, changes, _) => ROWS_PER_CHANGE + changes.len(),
         }
     }
@@ -99,6 +102,7 @@ impl Write {
             Write::Progress(_, progress) => {
                 progress.add.iter().chain(&progress.update).map(Entry::bytes).sum()
             }
+            Write::Redeliver(entries) => entries.iter().map(Entry::bytes).sum(),
             Write::Change(..) => 0,
         }
     }

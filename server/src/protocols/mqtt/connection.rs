@@ -9,7 +9,7 @@ use super::index::filter_bytes;
 use super::packet::reason::*;
 use super::packet::*;
 use super::read::{self, Connect, Packet, Version};
-use super::scan::Scan;
+use super::scan::{Scan, Step};
 use super::session::Session;
 use super::sessions::Mqtt;
 use super::write::Wire;
@@ -55,10 +55,14 @@ pub struct Connection {
     reads_left: Option<u8>,
     /// The changes of a persistent session that are not submitted yet.
     changes: Vec<Change>,
-    /// The bytes that the index will charge for the subscriptions among them.
+    /// The bytes that the index will charge for the subscriptions that are not acknowledged yet.
     unsaved_bytes: usize,
     /// The packet whose filters are being applied. No other is read meanwhile.
     request: Option<Box<FilterRequest>>,
+    /// Whether there are new subscriptions that the other servers have not been asked to confirm.
+    has_subscribed: bool,
+    /// Whether the cache of retained messages must catch up, once the new subscriptions count on all servers.
+    needs_catch_up: bool,
     /// Whether the unread packets have waited for a refresh of the index of sessions.
     has_awaited_index: bool,
     sends_long_units: bool,
@@ -144,6 +148,8 @@ impl Connection {
             changes: Vec::new(),
             unsaved_bytes: 0,
             request: None,
+            has_subscribed: false,
+            needs_catch_up: false,
             has_awaited_index: false,
             sends_long_units: false,
             has_left: false,
@@ -162,7 +168,8 @@ impl Connection {
         let mut is_index_current = std::mem::take(&mut self.has_awaited_index);
         while !batch.is_long() && !self.has_left {
             if let Some(request) = self.request.take() {
-                if self.apply_filters(request, server, batch) {
+                // Consecutive `SUBSCRIBE` packets share their commit and their round trips to other servers.
+                if self.apply_filters(request, batch) && unread.first() != Some(&SUBSCRIBE) {
                     return Ok(true);
                 }
                 continue;
@@ -216,7 +223,12 @@ impl Connection {
                 Answer::Ack(PUBCOMP, packet, SUCCESS)
             }
             Packet::Ack(kind, packet, code) => {
-                self.session.ack(kind, packet, code, batch);
+                let is_expected = self.session.ack(kind, packet, code, batch);
+                ensure(
+                    is_expected,
+                    PROTOCOL_ERROR,
+                    "the acknowledgement does not fit the QoS of its message",
+                )?;
                 if kind != PUBREC || code >= UNSPECIFIED {
                     return Ok(());
                 }
@@ -259,8 +271,8 @@ impl Connection {
             Some(Box::new(FilterRequest { answer, packet, filters: filters.into_iter(), codes: Vec::new() }));
     }
 
-    /// Applies filters until the batch is long. Returns true if a `SUBACK` must be sent before the next packet is read.
-    fn apply_filters(&mut self, mut request: Box<FilterRequest>, server: &Server, batch: &mut Batch) -> bool {
+    /// Applies filters until the batch is long. Returns true if that completes a `SUBSCRIBE`.
+    fn apply_filters(&mut self, mut request: Box<FilterRequest>, batch: &mut Batch) -> bool {
         let subscribes = request.answer == SUBACK;
         while let Some(filter) = request.filters.next() {
             let code = if subscribes {
@@ -276,12 +288,7 @@ impl Connection {
             }
         }
 
-        if subscribes {
-            server.await_servers(&self.caller, batch);
-            if !self.scans.is_empty() {
-                self.mqtt.retained.catch_up(&self.client);
-            }
-        }
+        self.has_subscribed |= subscribes;
         self.answers.push(Answer::Filters(request.answer, request.packet, request.codes.into()));
         subscribes
     }
@@ -296,7 +303,7 @@ impl Connection {
 
     /// Returns the reason code.
     fn subscribe(&mut self, filter: Filter, batch: &mut Batch) -> u8 {
-        // The index does not have the earlier filters of this packet yet.
+        // The index does not have the unacknowledged filters yet.
         let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
         let admit =
             || self.session.fence.map_or(Ok(()), |_| self.mqtt.check_growth(self.client.tenant(), bytes));
@@ -338,7 +345,6 @@ impl Connection {
             // Every server reads the whole session after each commit, so a packet's filters are saved together.
             return;
         }
-        self.unsaved_bytes = 0;
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
             let (changes, hold) = (std::mem::take(&mut self.changes), PendingCommand::new(&self.client));
             self.session
@@ -349,7 +355,17 @@ impl Connection {
 
     /// Sends the answers, unless they must wait, and then retained messages.
     fn answer(&mut self, batch: &mut Batch) -> Result<(), Failure> {
-        self.reads_left = self.client.is_waiting().then(|| self.reads_left.unwrap_or(READS_AHEAD));
+        if std::mem::take(&mut self.has_subscribed) {
+            self.mqtt.server.await_servers(&self.caller, batch);
+            self.needs_catch_up = !self.scans.is_empty();
+        }
+        // Not earlier: an update that another server accepts in between would come neither live nor as a retained message.
+        if self.needs_catch_up && !self.client.is_waiting() {
+            self.needs_catch_up = false;
+            self.mqtt.catch_up(&self.client);
+        }
+        let is_waiting = self.needs_catch_up || self.client.is_waiting();
+        self.reads_left = is_waiting.then(|| self.reads_left.unwrap_or(READS_AHEAD));
         if self.reads_left.is_some() {
             return Ok(());
         }
@@ -377,6 +393,9 @@ impl Connection {
             }
         }
         self.unanswered.clear();
+        if self.request.is_none() {
+            self.unsaved_bytes = 0;
+        }
         if !packets.is_empty() {
             batch.write(&self.client, 0, |out| wire.push(out, |out| out.extend(packets)));
         }
@@ -394,8 +413,13 @@ impl Connection {
                 self.session.resume_live(batch);
                 continue;
             };
-            if !scan.step(&self.mqtt.retained, &self.session, batch) {
-                self.scans.pop_front();
+            match scan.step(&self.mqtt.retained, &self.session, batch) {
+                Step::More => {}
+                Step::Unsettled => {
+                    self.mqtt.catch_up(&self.client);
+                    self.reads_left = Some(READS_AHEAD);
+                }
+                Step::Done => drop(self.scans.pop_front()),
             }
         }
         if self.session.is_deferring.load(Ordering::Relaxed) {

@@ -2,16 +2,16 @@
 //!
 //! The server that accepts a message looks it up here, and queues it for the sessions that it matches.
 
-use super::filter::Filter;
+use super::filter::{Filter, Parsed};
 use super::quota::Usage;
 use super::record::Key;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Login, PatternTree};
 use hubbub_shared::names::Pattern;
-use hubbub_store::repository::sessions::{Fence, SessionId};
+use hubbub_store::repository::sessions::{self, Fence, Identity, SessionId};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::Arc;
 
 /// The memory of a cached session beside its subscriptions, in bytes. A guess.
@@ -22,36 +22,113 @@ pub fn filter_bytes(text: &str) -> usize {
     256 + 2 * text.len() + 128 * text.split('/').count()
 }
 
-/// A persistent session, as the database has it.
+/// A persistent session, as the database has it. Its subscriptions change in place, and any other change replaces it.
 pub struct Stored {
     /// Its key.
     pub key: Key,
     /// Its id and its current fencing token.
     pub fence: Fence,
     /// The version of its row.
-    pub version: i64,
+    pub version: AtomicI64,
     /// The name of its client.
     pub name: Box<str>,
     /// The login of its latest connection.
     pub login: Arc<Login>,
     /// The tenant that it is charged to.
     pub owner: Tenant,
-    /// The bytes that it is charged.
-    pub bytes: usize,
+    /// The bytes that it is charged for its will and its packet ids.
+    pub extra_bytes: usize,
     /// The origin of the server that has its connection.
     pub holder: Option<Arc<str>>,
     /// When its last connection ended, in milliseconds since the Unix epoch.
     pub left_ms: Option<i64>,
     /// For how many seconds it outlives a connection.
     pub expiry_s: u32,
-    /// Its subscriptions, one for each pattern of each filter.
-    pub routes: Vec<StoredRoute>,
-    /// Stands for its client in the hub, if it needs that for a group or to receive from other servers.
+    /// Its subscriptions by number. Only the [`Index`] changes them.
+    pub subscriptions: RwLock<BTreeMap<u64, StoredSubscription>>,
+    /// Stands for its client in the hub, to receive from servers that do not share the database.
     pub proxy: Option<Arc<Client>>,
     /// Whether this server has seen its principal valid. Until then, the access cache may just lag behind.
     pub was_valid: AtomicBool,
     /// Whether the log has said that its queue is full.
     pub has_warned: AtomicBool,
+}
+
+impl Stored {
+    /// Returns the bytes that it is charged.
+    pub fn bytes(&self) -> usize {
+        let filters: usize = self.subscriptions.read().values().map(StoredSubscription::bytes).sum();
+        SESSION_BYTES + self.extra_bytes + filters
+    }
+
+    /// Returns its filters.
+    pub fn filters(&self) -> Vec<Filter> {
+        self.subscriptions.read().values().map(|subscription| subscription.filter.clone()).collect()
+    }
+
+    /// Returns its routes that may queue messages.
+    pub fn targets(self: &Arc<Self>) -> Vec<Target> {
+        self.subscriptions.read().values().flat_map(|subscription| subscription.targets(self)).collect()
+    }
+
+    /// Returns whether a later row differs only in its subscriptions.
+    pub fn has_state_of(&self, row: &sessions::Session) -> bool {
+        let Identity { holder, expiry_s, extra_bytes, .. } = &row.identity;
+        (self.fence, self.left_ms, self.holder.as_deref(), self.expiry_s, self.extra_bytes)
+            == (row.fence, row.left_ms, holder.as_deref(), *expiry_s, *extra_bytes)
+    }
+
+    /// Returns the part of its row that an index needs.
+    pub fn to_row(&self) -> sessions::Session {
+        let identity = Identity {
+            key: self.key.to_string(),
+            client_id: String::new(),
+            name: self.name.to_string(),
+            principal: serde_json::to_string(&self.login.principal).expect("a principal serializes to JSON"),
+            owner: self.owner.to_string(),
+            extra_bytes: self.extra_bytes,
+            holder: self.holder.as_deref().map(str::to_owned),
+            expiry_s: self.expiry_s,
+        };
+        sessions::Session {
+            fence: self.fence,
+            version: self.version.load(Ordering::Relaxed),
+            identity,
+            left_ms: self.left_ms,
+            queued: 0,
+            subscriptions: self.filters().iter().map(Into::into).collect(),
+        }
+    }
+}
+
+/// A subscription of a persistent session.
+pub struct StoredSubscription {
+    /// Its filter.
+    pub filter: Filter,
+    /// One for each pattern of the filter. With QoS 0, there are none, because nothing is queued.
+    routes: Vec<Arc<StoredRoute>>,
+}
+
+impl StoredSubscription {
+    /// Translates a row.
+    pub fn new(row: sessions::Subscription) -> StoredSubscription {
+        let (filter, mut routes) = (Filter::from(row), Vec::new());
+        if let Some(Ok(Parsed { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
+            let route =
+                |pattern| Arc::new(StoredRoute { filter: filter.clone(), pattern, group: group.clone() });
+            routes.extend([pattern].into_iter().chain(parent).map(route));
+        }
+        StoredSubscription { filter, routes }
+    }
+
+    /// Returns its routes as targets of its session.
+    pub fn targets<'a>(&'a self, session: &'a Arc<Stored>) -> impl Iterator<Item = Target> + 'a {
+        self.routes.iter().map(|route| Target { session: session.clone(), route: route.clone(), group: None })
+    }
+
+    fn bytes(&self) -> usize {
+        filter_bytes(&self.filter.text)
+    }
 }
 
 /// One pattern of a stored subscription.
@@ -69,19 +146,19 @@ pub struct StoredRoute {
 pub struct Target {
     /// The session.
     pub session: Arc<Stored>,
-    route: usize,
+    route: Arc<StoredRoute>,
+    /// The internal name of its group, once it is chosen to receive for that.
+    pub group: Option<Box<str>>,
 }
 
 impl Target {
-    /// Returns the routes of a session that may queue messages: those with QoS 1 or 2.
-    pub fn all(session: &Arc<Stored>) -> impl Iterator<Item = Target> + '_ {
-        let routes = (0..session.routes.len()).filter(|at| session.routes[*at].filter.qos() > 0);
-        routes.map(|route| Target { session: session.clone(), route })
-    }
-
     /// Returns the route.
     pub fn route(&self) -> &StoredRoute {
-        &self.session.routes[self.route]
+        &self.route
+    }
+
+    fn key(&self) -> (SessionId, u64) {
+        (self.session.fence.session, self.route.filter.number)
     }
 }
 
@@ -105,7 +182,7 @@ pub struct Index {
 /// The targets that have one pattern.
 struct Subscribers {
     pattern: Pattern,
-    targets: RwLock<BTreeMap<(SessionId, usize), Target>>,
+    targets: RwLock<BTreeMap<(SessionId, u64), Target>>,
 }
 
 impl AsRef<Pattern> for Subscribers {
@@ -171,7 +248,8 @@ impl Index {
     /// Adds a session that another server has sent, unless a newer state is known. Only [`Index::matching`] sees it.
     pub fn push(&mut self, session: Arc<Stored>) {
         let known = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
-        if session.version > known.map_or(self.version, |known| known.version) {
+        let version = |session: &Arc<Stored>| session.version.load(Ordering::Relaxed);
+        if version(&session) > known.map_or(self.version, version) {
             self.pushed.get_or_insert_default().put(session.key, Some(session));
         }
     }
@@ -180,35 +258,58 @@ impl Index {
     pub fn put(&mut self, key: Key, new: Option<Arc<Stored>>) -> Option<Arc<Stored>> {
         let old = self.sessions.remove(&key);
         if let Some(old) = &old {
-            self.usage.remove(old.owner, old.bytes);
+            self.usage.remove(old.owner, old.bytes());
             self.counts.remove(old.owner, 1);
             if let Some((holder, count)) = old.holder.as_ref().and_then(|it| self.holders.remove_entry(it)) {
                 self.holders.extend((count > 1).then(|| (holder, count - 1)));
             }
-            for target in Target::all(old) {
-                let Some(node) = self.tree.find(&target.route().pattern) else { continue };
-                let mut targets = node.targets.write();
-                targets.remove(&(old.fence.session, target.route));
-                if targets.is_empty() {
-                    self.tree.remove(&node.pattern);
-                }
-            }
+            old.targets().into_iter().for_each(|target| self.remove_target(&target));
         }
 
         if let Some(new) = new {
-            self.usage.add(new.owner, new.bytes);
+            self.usage.add(new.owner, new.bytes());
             self.counts.add(new.owner, 1);
             if let Some(holder) = &new.holder {
                 *self.holders.entry(holder.clone()).or_default() += 1;
             }
-            for target in Target::all(&new) {
-                let pattern = &target.route().pattern;
-                let create = || Subscribers { pattern: pattern.clone(), targets: RwLock::default() };
-                let node = self.tree.find(pattern).unwrap_or_else(|| self.tree.insert(create()));
-                node.targets.write().insert((new.fence.session, target.route), target);
-            }
+            new.targets().into_iter().for_each(|target| self.add_target(target));
             self.sessions.insert(key, new);
         }
         old
+    }
+
+    /// Deletes the subscriptions of an indexed session that have these `numbers`, and then adds the `new` ones.
+    pub fn replace_subscriptions(
+        &mut self,
+        session: &Arc<Stored>,
+        numbers: &[u64],
+        new: Vec<StoredSubscription>,
+    ) {
+        let mut subscriptions = session.subscriptions.write();
+        for old in numbers.iter().filter_map(|number| subscriptions.remove(number)) {
+            self.usage.remove(session.owner, old.bytes());
+            old.targets(session).for_each(|target| self.remove_target(&target));
+        }
+        for new in new {
+            self.usage.add(session.owner, new.bytes());
+            new.targets(session).for_each(|target| self.add_target(target));
+            subscriptions.insert(new.filter.number, new);
+        }
+    }
+
+    fn add_target(&mut self, target: Target) {
+        let pattern = &target.route().pattern;
+        let create = || Subscribers { pattern: pattern.clone(), targets: RwLock::default() };
+        let node = self.tree.find(pattern).unwrap_or_else(|| self.tree.insert(create()));
+        node.targets.write().insert(target.key(), target);
+    }
+
+    fn remove_target(&mut self, target: &Target) {
+        let Some(node) = self.tree.find(&target.route().pattern) else { return };
+        let mut targets = node.targets.write();
+        targets.remove(&target.key());
+        if targets.is_empty() {
+            self.tree.remove(&node.pattern);
+        }
     }
 }

@@ -25,6 +25,8 @@ pub struct Entry {
     pub delivery: Delivery,
     /// Its channel and its content, as long as it may have to be sent.
     pub message: Option<Box<(String, Message<'static>)>>,
+    /// The internal name of its group, if the subscription is shared.
+    pub group: Option<Box<str>>,
     /// Whether the client has it, and only the last step of QoS 2 is left.
     pub is_released: bool,
     /// Whether it is in the session's durable queue, or on its way there.
@@ -50,6 +52,12 @@ impl Entry {
     /// The same with a copy of its message.
     pub fn with(self, channel: &str, item: &Item<'_>) -> Entry {
         Entry { message: Some(Box::new((channel.to_owned(), item.to_message()))), ..self }
+    }
+
+    /// Returns the group that gets the message if the session ends now. One with QoS 2 that was sent must not go to another
+    /// member (MQTT 5.0, section 4.8.2).
+    pub fn redelivery_group(&self) -> Option<&str> {
+        self.group.as_deref().filter(|_| self.delivery.qos == 1 || self.delivery.packet == 0)
     }
 
     /// Releases its [`Hold`].
@@ -84,6 +92,8 @@ pub enum Acked<'a> {
     Done(Entry),
     /// The client has it, and waits for `PUBREL`.
     Released(&'a mut Entry),
+    /// Nothing, because the message waits for another kind of acknowledgement.
+    Unexpected,
 }
 
 impl Queue {
@@ -172,7 +182,7 @@ impl Queue {
                 Some(Acked::Released(entry))
             }
             (PUBACK, 1, _) | (PUBREC, 2, _) | (PUBCOMP, 2, true) => self.remove(at).map(Acked::Done),
-            _ => None,
+            _ => Some(Acked::Unexpected),
         }
     }
 

@@ -94,6 +94,11 @@ impl From<Subscription> for Filter {
 /// The metadata of a queued message's job.
 #[derive(Serialize, Deserialize)]
 struct Metadata<'a> {
+    /// The group that gets the message if the session ends. It must come first: see [`REDELIVERABLE`].
+    ///
+    /// [`REDELIVERABLE`]: hubbub_store::repository::sessions::REDELIVERABLE
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<Cow<'a, str>>,
     delivery: Delivery,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_released: bool,
@@ -122,10 +127,12 @@ impl<'a> Encoded<'a> {
         id: EntryId,
         delivery: Delivery,
         content: Option<(&'a str, &'a Message<'a>, Cow<'a, [u8]>)>,
+        group: Option<&str>,
         token: Option<i64>,
     ) -> Encoded<'a> {
         let draft = content.as_ref().map(|(_, draft, _)| *draft);
         let metadata = Metadata {
+            group: group.map(Cow::Borrowed),
             delivery,
             is_released: draft.is_none(),
             headers: draft.and_then(|draft| draft.headers.as_json()).map(Cow::Borrowed),
@@ -143,7 +150,7 @@ impl<'a> Encoded<'a> {
     /// Encodes an entry of the connection with this token.
     pub fn of(entry: &'a Entry, token: Option<i64>) -> Encoded<'a> {
         let content = entry.message.as_deref().map(|(channel, draft)| (&**channel, draft, draft.to_bytes()));
-        Encoded::new(entry.id, entry.delivery, content, token)
+        Encoded::new(entry.id, entry.delivery, content, entry.redelivery_group(), token)
     }
 
     /// Borrows it as a job.
@@ -165,11 +172,22 @@ pub fn decode(job: Job, token: i64) -> Option<Entry> {
         return None;
     }
     let (message, subscription) = job.key.as_deref()?.split_once('/')?;
-    let mut entry = Entry::new((message.parse().ok()?, subscription.parse().ok()?), stored.delivery);
-    (entry.is_released, entry.is_stored) = (stored.is_released, true);
-    if !stored.is_released {
-        let message = Message::from_bytes(&job.payload, Headers::trusted(stored.headers), stored.reply);
-        entry.message = Some(Box::new((job.channel?, message.into_owned())));
+    let id = (message.parse().ok()?, subscription.parse().ok()?);
+    Some(Entry { id, ..entry(&job, stored)? })
+}
+
+/// Decodes a job of the queue of redeliveries. The entry has no id.
+pub fn decode_redelivery(job: &Job) -> Option<Entry> {
+    entry(job, serde_json::from_str(&job.metadata).ok()?)
+}
+
+fn entry(job: &Job, stored: Metadata<'_>) -> Option<Entry> {
+    let Metadata { group, delivery, is_released, headers, reply, .. } = stored;
+    let group = group.map(Box::from);
+    let mut entry = Entry { delivery, group, is_released, is_stored: true, ..Entry::default() };
+    if !is_released {
+        let message = Message::from_bytes(&job.payload, Headers::trusted(headers), reply);
+        entry.message = Some(Box::new((job.channel.clone()?, message.into_owned())));
     }
     Some(entry)
 }

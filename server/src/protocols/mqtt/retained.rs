@@ -5,10 +5,16 @@
 //!
 //! An update whose publisher waits for an acknowledgement is *staged* until the other commits of its message have succeeded, and
 //! only then saved. It is rolled back if its publisher is refused.
+//!
+//! A message may be in the cache before its live copy has reached this server's subscriptions: that one may wait for a commit, on
+//! a link, or in a session's queue. It is *settled* once all these paths were drained. Only then does a scan know whether its
+//! subscription gets the live copy instead.
 
 mod cache;
 #[cfg(test)]
 mod tests;
+
+pub use cache::Cached;
 
 use super::packet_ids::PacketIds;
 use super::quota;
@@ -16,7 +22,7 @@ use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use cache::{size, Cache, Cached};
+use cache::{size, Cache};
 use event_listener::Event;
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
@@ -28,6 +34,7 @@ use hubbub_store::repository::retained::{self, Update};
 use hubbub_store::repository::{sessions, FeedCursor};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
+use std::future::Future;
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -64,6 +71,8 @@ struct State {
     awaited: Vec<Awaited>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
     waiters: Vec<oneshot::Sender<()>>,
+    /// The messages that were seen before this time are settled.
+    settled_at: Option<Instant>,
     cannot_write: bool,
     cannot_read: bool,
 }
@@ -97,6 +106,11 @@ impl Completion for Staged {
 }
 
 impl State {
+    /// Returns whether a message that was seen at some time is settled, or that cannot be awaited.
+    fn is_settled(&self, seen_at: Instant) -> bool {
+        Some(seen_at) < self.settled_at || self.cannot_read || self.cannot_write
+    }
+
     fn refuse(&mut self, update: &Awaited, refusal: &Refusal) {
         self.cache.roll_back(&update.channel, update.number);
         update.publisher.fail(refusal);
@@ -146,12 +160,16 @@ impl RetainedStore {
         Ok(())
     }
 
-    /// Returns the first message whose channel starts with `prefix` and sorts after `after`.
-    pub fn next(&self, prefix: &str, after: &str) -> Option<(Arc<str>, Arc<Cached>)> {
-        let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+    /// Returns the first message whose channel does not sort before `from`.
+    pub fn next(&self, from: &str) -> Option<(Arc<str>, Arc<Cached>)> {
         let state = self.state.lock();
-        let (channel, message) = state.cache.messages.range::<str, _>((from, Bound::Unbounded)).next()?;
-        channel.starts_with(prefix).then(|| (channel.clone(), message.clone()))
+        let mut later = state.cache.messages.range::<str, _>((Bound::Included(from), Bound::Unbounded));
+        later.next().map(|(channel, message)| (channel.clone(), message.clone()))
+    }
+
+    /// Returns whether the live copy of a message has reached all subscriptions here that get one.
+    pub fn is_settled(&self, message: &Cached) -> bool {
+        self.barrier.get().is_none() || self.state.lock().is_settled(message.seen_at)
     }
 
     /// Checks that `owner` may retain a message.
@@ -205,26 +223,40 @@ impl RetainedStore {
         CommitReceipt::with_completion(Staged(self.clone(), Awaited { channel, number, publisher }))
     }
 
-    /// Blocks a client's acknowledgements until the cache has every update that any server has accepted so far.
+    /// Blocks a client's acknowledgements until the cache has every update that any server has accepted so far, and these are
+    /// settled. `stored_messages` waits for the live copies that come through the database.
     ///
-    /// A new subscription would otherwise miss an update that it is too late to receive live. While the database or
-    /// another server is unavailable, this gives up.
-    pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>) {
+    /// A new subscription would otherwise miss an update that it is too late to receive live, or get one twice. While the
+    /// database or another server is unavailable, this gives up.
+    pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>, stored_messages: impl Future + Send + 'static) {
         let Some(barrier) = self.barrier.get().cloned() else { return };
         if self.state.lock().cannot_read {
             return;
         }
         let (this, pending) = (self.clone(), PendingCommand::new(client));
         rt::spawn(async move {
-            if this.server.engine().is_ok() {
-                barrier.wait(this.server.cluster.peer_timeout / 4).await;
+            let (_pending, timeout) = (pending, this.server.cluster.peer_timeout / 4);
+            let is_shared = this.server.engine().is_ok();
+            if is_shared {
+                barrier.wait(timeout).await;
             }
             let refreshed = this.state.lock().add_waiter();
             this.wake.notify(1);
             if rt::before(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
                 this.state.lock().cannot_read = true;
             }
-            drop(pending);
+
+            let (start, last_seen_at) = (Instant::now(), this.state.lock().cache.last_seen_at);
+            if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
+                return;
+            }
+            if is_shared {
+                // Each reply follows the messages that its server has sent before.
+                barrier.wait(timeout).await;
+            }
+            rt::before(Instant::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
+            let mut state = this.state.lock();
+            state.settled_at = state.settled_at.max(Some(start));
         });
     }
 

@@ -209,7 +209,8 @@ impl Session {
             let route = Route {
                 session: self.clone(),
                 filter: filter.clone(),
-                acl: ReadFilter::new(&self.server.access, &self.client, &pattern, group.is_some()),
+                acl: ReadFilter::new(&self.server.access, &self.client, &pattern),
+                group: Mutex::default(),
                 is_shared: filter.qos() == 0 && takes_all,
                 is_indexed: self.fence.is_some() && group.is_none(),
             };
@@ -225,7 +226,7 @@ impl Session {
         let may =
             |new: &Subscription| self.server.may_subscribe(&self.client, std::slice::from_ref(new)).is_ok();
         let parent = parent.map(to).filter(may);
-        let own = Some(to(pattern)).filter(|own| parent.is_none() || group.is_some() || may(own));
+        let own = Some(to(pattern)).filter(|own| parent.is_none() || may(own));
         self.server.subscribe(&self.client, &own.into_iter().chain(parent).collect::<Vec<_>>(), batch)
     }
 
@@ -328,7 +329,7 @@ impl Session {
             self.write(to, entry.delivery, channel, item, batch);
             return;
         }
-        if self.fence.is_none() && !link.queue.has_waiting() && self.may_send(link) {
+        if self.fence.is_none() && entry.group.is_none() && !link.queue.has_waiting() && self.may_send(link) {
             // It is never sent again, so it needs no copy.
             link.queue.push(entry);
             if link.queue.send().is_some_and(|sent| !self.write(to, sent.delivery, channel, item, batch)) {
@@ -361,7 +362,8 @@ impl Session {
                 entry.release_hold();
             }
             batch.pushed(&self.client, self.client.outbox.overflow());
-            return None;
+            // The other members of a group must not miss it. They get no more through a closed outbox.
+            entry.group.as_ref()?;
         }
         batch.pressed |= bytes > max / 2;
         batch.worked(STORED / 4 + item.payload.len());
@@ -390,9 +392,16 @@ impl Session {
         self.send(link, batch);
     }
 
-    /// Takes an acknowledgement of the client.
-    pub fn ack(&self, kind: u8, packet: u16, code: u8, batch: &mut Batch) {
-        let Some(link) = &mut self.state.lock().link else { return };
+    /// Takes the messages that are only in memory, and go to other members of their groups when the session ends.
+    pub fn take_redeliverable(&self) -> Vec<Entry> {
+        let Some(link) = &mut self.state.lock().link else { return Vec::new() };
+        let entries = link.queue.entries().filter(|it| !it.is_stored && it.redelivery_group().is_some());
+        entries.map(|entry| Entry { group: entry.group.take(), ..entry.clone() }).collect()
+    }
+
+    /// Takes an acknowledgement of the client. Returns false if its message needs another kind.
+    pub fn ack(&self, kind: u8, packet: u16, code: u8, batch: &mut Batch) -> bool {
+        let Some(link) = &mut self.state.lock().link else { return true };
         match link.queue.ack(kind, packet, code) {
             Some(Acked::Done(entry)) => self.forget(link, &entry, batch),
             Some(Acked::Released(entry)) => {
@@ -402,9 +411,11 @@ impl Session {
                 let delay = if entry.is_stored { ACK_WAIT } else { WRITE_BEHIND };
                 self.save_by(link, batch.now.instant + delay);
             }
+            Some(Acked::Unexpected) => return false,
             None => {}
         }
         self.send(link, batch);
+        true
     }
 
     /// Passes the progress that is due to the buffer. Most messages are acknowledged before, and never written.
@@ -535,6 +546,8 @@ struct Route {
     session: Arc<Session>,
     filter: Filter,
     acl: Option<ReadFilter>,
+    /// The internal name of its group. It changes with the client's rights.
+    group: Mutex<Option<Box<str>>>,
     /// Whether the client gets the same bytes as others, and the session has nothing to do.
     is_shared: bool,
     /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
@@ -549,15 +562,18 @@ impl Handler for Route {
         batch: &mut Batch,
     ) -> Take {
         let (Route { session, filter, .. }, mut messages) = (self, messages.peekable());
-        if filter.has(NO_LOCAL) && publisher == Some(session.client.key)
-            || messages.peek().is_some_and(|first| filter.excludes(first.channel))
-        {
+        if messages.peek().is_some_and(|first| filter.excludes(first.channel)) {
             return Take::First(0, 0);
+        }
+        if filter.has(NO_LOCAL) && publisher == Some(session.client.key) {
+            // It still matches, so `PUBACK` does not report that there are no subscribers.
+            return Take::Queued;
         }
         if self.is_shared && !session.is_deferring.load(Ordering::Relaxed) {
             return Take::First(messages.len(), message::shared_number(filter.id, filter.has(KEEPS_RETAIN)));
         }
 
+        let group = self.group.lock().clone();
         let mut state = session.state.lock();
         for one in messages {
             let mut terms = Terms::of(one.headers);
@@ -566,6 +582,7 @@ impl Handler for Route {
                 terms.qos = 0;
             }
             let entry = Entry::new((one.id.unwrap_or_default(), filter.number), filter.delivery(&terms));
+            let entry = Entry { group: group.clone(), ..entry };
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(one.channel) {
                 session.deliver(&mut state, entry, one.channel, &message::item(&one), batch);
             }
@@ -575,5 +592,9 @@ impl Handler for Route {
 
     fn filter(&self) -> Option<&dyn ChannelFilter> {
         Some(self.acl.as_ref()?)
+    }
+
+    fn set_group(&self, group: &Arc<str>) {
+        *self.group.lock() = Some(Box::from(&**group));
     }
 }

@@ -8,6 +8,7 @@
 mod commit;
 mod dispatch;
 mod lease;
+mod redelivery;
 mod relay;
 mod sync;
 mod timers;
@@ -20,9 +21,10 @@ use super::quota;
 use super::record::{self, Key, PendingWill, Will};
 use super::retained::RetainedStore;
 use super::session::{Link, Session, State, STORED};
-use crate::engine::{Engine, Hint, Rpc};
+use crate::engine::{await_commits, Engine, Hint, Rpc};
 use crate::net::writer::Writer;
 use crate::operations::Server;
+use crate::rt;
 use futures::future::{ready, FutureExt};
 use hubbub_hub::quota::{exceeded, Tenant, Tier};
 use hubbub_hub::{Batch, Client, Farewell, LogLimit, Now};
@@ -149,12 +151,13 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Catches up with the cluster, and starts to publish delayed wills. Call it once this server is linked.
+    /// Catches up with the cluster, and starts to publish delayed wills and redeliveries. Call it once this server is linked.
     pub async fn on_linked(self: &Arc<Self>) {
         let Some(runtime) = self.runtime.get() else { return };
         // Hints were lost until now.
         let _ = self.buffer.sync().await;
         self.start_timers(runtime);
+        rt::spawn(self.clone().redeliver());
     }
 
     /// Ends all connections' sessions, and commits what is written behind.
@@ -188,6 +191,8 @@ impl Mqtt {
             self.check_session_quota(request, stored.as_deref())?;
         }
         if let Some(old) = &old {
+            // As with mosquitto, a device that resumes its session was never offline.
+            old.state.lock().will.take_if(|_| old.fence.is_some() && !request.is_clean);
             self.take_over(old, batch);
         }
         let was_persistent = stored.is_some() || old.is_some_and(|old| old.fence.is_some());
@@ -254,6 +259,23 @@ impl Mqtt {
     pub(super) fn disconnect(&self, key: Key, client: &Client, batch: &mut Batch) {
         if let Some(session) = self.session(key).filter(|session| session.client.key == client.key) {
             self.leave(&session, batch);
+        }
+    }
+
+    /// See [`RetainedStore::catch_up`].
+    pub(super) fn catch_up(self: &Arc<Self>, client: &Arc<Client>) {
+        self.retained.catch_up(client, self.clone().await_stored_messages());
+    }
+
+    /// Waits until the messages that come through the database have reached the subscriptions here, as far as they are
+    /// committed or submitted: the durable ones, and the queues of connected sessions.
+    async fn await_stored_messages(self: Arc<Self>) {
+        let store = &self.runtime().engine.store;
+        // Transactions complete in order.
+        let _ = store.transact_relaxed(|_| Ok(())).await;
+        await_commits(store, &self.server.hub).await;
+        if self.has_targets.load(Ordering::Acquire) {
+            let _ = self.buffer.sync().await;
         }
     }
 
@@ -357,7 +379,7 @@ impl Mqtt {
         if owner.tier == Tier::Anonymous && (1..=self.index.read().counts.held(owner)).contains(&max) {
             return Err(exceeded("persistent sessions"));
         }
-        self.check_growth(owner, SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes))
+        self.check_growth(owner, SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()))
     }
 
     /// Refuses a narrow token the session of another credential, unless it may read all of its filters. Taking the
@@ -374,10 +396,7 @@ impl Mqtt {
         }
         let (owner, filters) = match (connected, stored) {
             (Some(session), _) => (session.client.principal(), session.state.lock().filters.clone()),
-            (None, Some(stored)) => {
-                let filters = stored.routes.iter().map(|route| route.filter.clone());
-                (stored.login.principal.clone(), filters.collect())
-            }
+            (None, Some(stored)) => (stored.login.principal.clone(), stored.filters()),
             (None, None) => return Ok(()),
         };
 
@@ -409,6 +428,10 @@ impl Mqtt {
             ip: Some(client.ip()),
             owner: client.tenant().to_string(),
         });
+
+        if session.fence.is_none() {
+            self.queue_redelivery(session.take_redeliverable(), batch);
+        }
 
         let mut state = session.state.lock();
         if let (Some(mut link), Some(fence)) = (state.link.take(), session.fence) {

@@ -223,7 +223,7 @@ impl Connection {
             numeric: sid.parse().ok().filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
             number: self.last_number,
             pattern: pattern.clone(),
-            acl: ReadFilter::new(&server.access, &self.client, &pattern, group.is_some()),
+            acl: ReadFilter::new(&server.access, &self.client, &pattern),
             may_be_endpoint: group.is_some() && !pattern.is_wild(),
             takes_headers: self.options.headers,
             count: AtomicU64::new(0),

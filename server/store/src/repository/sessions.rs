@@ -10,10 +10,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 pub(super) const FEED: &str = "sessions";
+/// Precedes the version of every subscription.
+const ALL_VERSIONS: i64 = -1;
 /// The name of the queue with the timers that end sessions. Pass its jobs to [`expire`].
 pub const EXPIRIES: &str = "mqtt/timers";
 /// The name of the queue with the timers of delayed wills. The metadata of a job is the will.
 pub const WILLS: &str = "mqtt/wills";
+/// The name of the queue with the messages of shared subscriptions that ended sessions have left unacknowledged.
+pub const REDELIVERIES: &str = "mqtt/redeliveries";
+/// What the metadata of a session's job starts with if the job moves to [`REDELIVERIES`] when the session ends.
+pub const REDELIVERABLE: &str = r#"{"group":"#;
 /// The bytes that a received packet id is charged. An estimate of its row and index entry.
 pub const PACKET_BYTES: usize = 32;
 
@@ -67,6 +73,15 @@ pub struct Session {
     pub subscriptions: Vec<Subscription>,
 }
 
+/// A session that has changed.
+#[derive(Debug)]
+pub struct Changed {
+    /// Its current state.
+    pub session: Session,
+    /// The numbers of its deleted subscriptions, if `session` has only the new and changed ones. Apply these deletions first.
+    pub unsubscribed: Option<Vec<u64>>,
+}
+
 /// A subscription of a session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Subscription {
@@ -112,6 +127,11 @@ impl Change {
     /// Returns whether servers cache what it changes. They do not cache packet ids, so QoS 2 writes one small row.
     pub fn is_cached(&self) -> bool {
         !matches!(self, Change::Receive(_) | Change::Release(_) | Change::RetainedSent)
+    }
+
+    /// Returns whether it deletes the session.
+    pub fn is_deletion(&self) -> bool {
+        matches!(self, Change::Detach { expiry_s: 0, .. } | Change::Delete)
     }
 }
 
@@ -212,15 +232,24 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
     let version = changes.iter().any(Change::is_cached).then(|| feed::advance(sql, FEED)).transpose()?;
     if let Some(version) = version {
         sql.execute("UPDATE mqtt_session SET version = $2 WHERE id = $1", &[&id, &version.number])?;
+        let key: &str = row.get(0)?;
+        let unsubscribed = changes.iter().filter_map(|change| match change {
+            Change::Unsubscribe(number) => Some(format!("{key}/{number}")),
+            _ => None,
+        });
+        let keys: Vec<String> = unsubscribed.collect();
+        version.log_deletions(sql, &keys.iter().map(|key| (&**key, version.now_ms)).collect::<Vec<_>>())?;
     }
 
     for change in changes {
         match change {
             Change::Subscribe(Subscription { number, filter, options, identifier, lacks_retained }) => {
-                let upsert = "INSERT INTO mqtt_subscription (session, number, filter, options, identifier, lacks_retained)
-                    VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT (session, number) DO UPDATE
-                    SET filter = $3, options = $4, identifier = $5, lacks_retained = $6";
-                sql.execute(upsert, &[&id, number, filter, options, identifier, lacks_retained])?;
+                let upsert = "INSERT INTO mqtt_subscription
+                        (session, number, filter, options, identifier, lacks_retained, version)
+                    VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT (session, number) DO UPDATE
+                    SET filter = $3, options = $4, identifier = $5, lacks_retained = $6, version = $7";
+                let version = version.map_or(0, |version| version.number);
+                sql.execute(upsert, &[&id, number, filter, options, identifier, lacks_retained, &version])?;
             }
             Change::Unsubscribe(number) => {
                 sql.execute(
@@ -304,14 +333,37 @@ macro_rules! select_sessions {
 }
 
 /// Returns the changes after a cursor. Deletions are reported by key.
-pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Session>, Error> {
-    feed::changes(sql, FEED, since, changed_after)
+///
+/// A session comes with all its subscriptions only if a connection has claimed it since. So the cost of a `SUBSCRIBE` does
+/// not depend on the earlier ones.
+pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Changed>, Error> {
+    let mut changes = feed::changes(sql, FEED, since, |sql, after| {
+        let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
+        let (known, claimed): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| fence(row).is_ok_and(|fence| fence.token <= after));
+        let partial = with_subscriptions(sql, &known, after)?.into_iter().map(|it| (it, Some(Vec::new())));
+        let whole = with_subscriptions(sql, &claimed, ALL_VERSIONS)?.into_iter().map(|it| (it, None));
+        Ok(partial.chain(whole).map(|(session, unsubscribed)| Changed { session, unsubscribed }).collect())
+    })?;
+
+    let mut unsubscribed = HashMap::<String, Vec<u64>>::new();
+    changes.deleted.retain(|key| {
+        let Some((key, number)) = key.split_once('/') else { return true };
+        unsubscribed.entry(key.to_owned()).or_default().extend(number.parse::<u64>());
+        false
+    });
+    for row in &mut changes.rows {
+        if let Some(numbers) = &mut row.unsubscribed {
+            *numbers = unsubscribed.remove(&row.session.identity.key).unwrap_or_default();
+        }
+    }
+    Ok(changes)
 }
 
-/// Returns the sessions whose latest change is newer than `version`.
+/// Returns the sessions whose latest change is newer than `version`, with all their subscriptions.
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<Session>, Error> {
     let rows = sql.query(select_sessions!("WHERE version > $1"), &[&version])?;
-    with_subscriptions(sql, &rows)
+    with_subscriptions(sql, &rows, ALL_VERSIONS)
 }
 
 /// Lists at most `limit` sessions in the order of their ids: all, or those with a client id or a name.
@@ -320,7 +372,7 @@ pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<S
         "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
     );
     let rows = sql.query(select, &[&name, &limit])?;
-    with_subscriptions(sql, &rows)
+    with_subscriptions(sql, &rows, ALL_VERSIONS)
 }
 
 fn detach(
@@ -346,12 +398,17 @@ fn detach(
     will.map_or(Ok(()), |(delay_s, will)| set_timer(WILLS, key, *delay_s, will))
 }
 
-/// Deletes a session with its queue. Its delayed will becomes due (MQTT 5.0, section 3.1.3.2.2).
+/// Deletes a session with its queue. Its delayed will becomes due, and its shared messages go to other members (MQTT 5.0,
+/// sections 3.1.3.2.2 and 4.8.2).
 fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
     let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes";
     let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
     let key: &str = row.get(0)?;
     session_queue::charge(sql, row.get(1)?, -row.get::<i64>(2)?)?;
+    let redeliver =
+        "UPDATE job SET queue = $2, key = NULL, due_ms = now_ms() WHERE queue = $1 AND metadata LIKE $3";
+    let redeliveries = queue::open(sql, REDELIVERIES)?;
+    sql.execute(redeliver, &[&id, &redeliveries, &format!("{REDELIVERABLE}%")])?;
     queue::delete(sql, id)?;
 
     cancel_expiry(sql, id)?;
@@ -362,14 +419,20 @@ fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Er
     Ok(true)
 }
 
-fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row]) -> Result<Vec<Session>, Error> {
+/// Decodes sessions, with the subscriptions whose version exceeds `after`.
+fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Session>, Error> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
     let ids = rows.iter().map(|row| row.get(0)).collect::<Result<Vec<i64>, _>>()?;
     let select = "SELECT number, filter, options, identifier, lacks_retained, session FROM mqtt_subscription
-        WHERE session = ANY($1) ORDER BY session, number";
+        WHERE session = ANY($1) AND version > $2";
     let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
-    for row in sql.query(select, &[&ids])? {
+    for row in sql.query(select, &[&ids, &after])? {
         subscriptions.entry(row.get(5)?).or_default().push(subscription(&row)?);
     }
+    // `ORDER BY` could make the database prefer the primary key, and read all of them.
+    subscriptions.values_mut().for_each(|all| all.sort_by_key(|subscription| subscription.number));
 
     let session = |row: &Row| {
         Ok(Session {

@@ -19,12 +19,19 @@ pub struct Cached {
     /// When it expires, in milliseconds since the Unix epoch. `i64::MAX` is never.
     pub expires_ms: i64,
     pub(super) owner: Tenant,
+    /// When this server accepted or read it.
+    pub(super) seen_at: Instant,
 }
 
 impl Cached {
     /// Wraps a message that is charged to `owner`.
     pub(super) fn new(draft: Message<'static>, owner: Tenant) -> Arc<Cached> {
-        Arc::new(Cached { expires_ms: Terms::of(draft.headers.as_json()).expires_ms, draft, owner })
+        Arc::new(Cached {
+            expires_ms: Terms::of(draft.headers.as_json()).expires_ms,
+            draft,
+            owner,
+            seen_at: Instant::now(),
+        })
     }
 
     pub(super) fn from_row(row: Retained) -> Arc<Cached> {
@@ -67,6 +74,8 @@ pub struct Cache {
     pub usage: Usage,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
     pub saved_ms: i64,
+    /// The latest [`Cached::seen_at`].
+    pub last_seen_at: Option<Instant>,
     expiries: BTreeSet<(i64, Arc<str>)>,
     unsaved: HashMap<Arc<str>, Unsaved>,
     last_number: u64,
@@ -158,6 +167,7 @@ impl Cache {
             self.expiries.remove(&(old.expires_ms, channel.clone()));
         }
         if let Some(new) = message {
+            self.last_seen_at = self.last_seen_at.max(Some(new.seen_at));
             self.usage.add(new.owner, size(channel, &new.draft));
             if new.expires_ms < i64::MAX {
                 self.expiries.insert((new.expires_ms, channel.clone()));

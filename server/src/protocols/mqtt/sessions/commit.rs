@@ -6,8 +6,9 @@ use super::super::quota;
 use super::super::record::{job_key, Encoded};
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::limits::{Limits, MAX_SESSION_MESSAGES};
+use hubbub_store::repository::queue::{self, NewJob};
 use hubbub_store::repository::session_queue::{self, Occupancy, Writes};
-use hubbub_store::repository::sessions::{self, SessionId};
+use hubbub_store::repository::sessions::{self, Change, SessionId};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
@@ -28,7 +29,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
     });
     let payloads: Vec<Vec<Cow<'_, [u8]>>> = payloads.collect();
 
-    let (mut added, mut updated) = (Vec::new(), Vec::new());
+    let (mut added, mut updated, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
     for (write, payloads) in writes.iter().zip(&payloads) {
         match write {
             Write::Enqueue(run) => {
@@ -43,8 +44,13 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
                     let filter = &target.route().filter;
                     for ((id, terms, draft), payload) in run.messages.iter().zip(payloads) {
                         let content = Some((&*run.channel, draft, Cow::Borrowed(&**payload)));
-                        let encoded =
-                            Encoded::new((*id, filter.number), filter.delivery(terms), content, None);
+                        let encoded = Encoded::new(
+                            (*id, filter.number),
+                            filter.delivery(terms),
+                            content,
+                            target.group.as_deref(),
+                            None,
+                        );
                         added.push((target.session.fence.session, encoded));
                     }
                 }
@@ -55,6 +61,16 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
                 updated.extend(progress.update.iter().map(encode));
                 let removed = progress.remove.iter().map(|id| job_key(*id));
                 queues.entry(fence.session).or_default().remove.extend(removed);
+            }
+            Write::Redeliver(entries) => {
+                let encoded: Vec<_> = entries.iter().map(|entry| Encoded::of(entry, None)).collect();
+                let jobs: Vec<_> = encoded.iter().map(|it| NewJob { key: None, ..it.job() }).collect();
+                let redeliveries = queue::open(sql, sessions::REDELIVERIES)?;
+                queue::enqueue(sql, redeliveries, &jobs)?;
+            }
+            // What is left in its queue goes to other members, so that must be current first.
+            Write::Change(_, fence, changes, _) if changes.iter().any(Change::is_deletion) => {
+                deletions.push((*fence, changes));
             }
             Write::Change(_, fence, changes, _) => {
                 if !sessions::apply(sql, *fence, changes)? {
@@ -77,6 +93,11 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
     })?;
     if !full.is_empty() {
         report_dropped(sql, writes, full)?;
+    }
+    for (fence, changes) in deletions {
+        if !sessions::apply(sql, fence, changes)? {
+            fenced.insert(fence.token);
+        }
     }
     Ok(fenced)
 }

@@ -14,7 +14,8 @@ use super::commit::commit;
 use super::Mqtt;
 use crate::engine::{CommitHook, Hint, Job};
 use hubbub_hub::{
-    memory, Accepted, Batch, Handler, Item, Now, PendingCommand, PublishHook, Subscription, Take, Wanted,
+    memory, Accepted, Batch, Client, Handler, Item, Now, PendingCommand, PublishHook, Subscription, Take,
+    Wanted,
 };
 use hubbub_shared::access::Kind;
 use hubbub_shared::encoding::MessageRef;
@@ -127,13 +128,14 @@ impl Mqtt {
         batch.worked(STORED / 4 * matching.len());
 
         let (mut targets, mut groups) = (Vec::new(), HashMap::<Arc<str>, Option<Target>>::new());
-        for target in matching.into_iter().filter(|target| self.may_receive(target, channel)) {
-            let (route, session) = (target.route(), &target.session);
-            let Some((name, proxy)) = route.group.as_ref().zip(session.proxy.as_ref()) else {
+        for mut target in matching.into_iter().filter(|target| self.may_receive(target, channel)) {
+            let route = target.route();
+            let Some(name) = &route.group else {
                 targets.extend(plain.then_some(target));
                 continue;
             };
-            let group = self.server.queue_group(proxy, &route.pattern, name);
+            let group = self.server.queue_group(Some(&target.session.login), &route.pattern, name);
+            target.group = Some(Box::from(&*group));
             let chosen = groups.entry(group.clone()).or_insert_with(|| Some(target.clone()));
             let rank = |it: &Target| (it.session.left_ms.unwrap_or(i64::MAX), it.session.fence.token);
             if let Some(best) = chosen {
@@ -156,17 +158,20 @@ impl Mqtt {
         )
     }
 
+    /// Queues a run for the member of `group` that has left last, if there is one.
+    pub(super) fn dispatch_to_absent(&self, run: &Accepted<'_>, group: &str, batch: &mut Batch) {
+        self.dispatch(run, self.select(run.channel, false, |_, other| other != group, batch), batch);
+    }
+
     /// Returns whether a channel has a shared subscription whose members are all away. Its copy of a durable message is queued
     /// after the message's commit.
     pub(in super::super) fn has_absent_group(&self, channel: &str, batch: &mut Batch) -> bool {
         !self.select_accepted(channel, false, batch).is_empty()
     }
 
-    /// Returns whether a target may read a channel. The member of a group must be able to read its whole pattern.
+    /// Returns whether a target may read a channel.
     fn may_receive(&self, target: &Target, channel: &str) -> bool {
-        let route = target.route();
-        let subject = if route.group.is_some() { route.pattern.as_str() } else { channel };
-        self.server.access.may_see(Some(&target.session.login), Kind::Channel, subject)
+        self.server.access.may_see(Some(&target.session.login), Kind::Channel, channel)
     }
 
     /// Returns whether a target has published a run, and does not want its own messages.
@@ -205,8 +210,8 @@ impl Mqtt {
             }
             if state.has_filter(filter) && !is_own {
                 for (id, terms, item) in &messages {
-                    let entry =
-                        Entry { hold: hold(), ..Entry::new((*id, filter.number), filter.delivery(terms)) };
+                    let entry = Entry::new((*id, filter.number), filter.delivery(terms));
+                    let entry = Entry { hold: hold(), group: target.group.clone(), ..entry };
                     session.deliver(&mut state, entry, run.channel, item, batch);
                 }
                 connected.extend(packet_ids().map(|_| session.clone()));
@@ -246,9 +251,13 @@ impl Mqtt {
     }
 
     /// Subscribes a session's proxy, so that servers without a shared database forward their messages to this one.
-    pub(super) fn announce_interest(&self, session: &Arc<Stored>, batch: &mut Batch) {
-        let Some(proxy) = session.proxy.as_ref().filter(|_| !self.is_shared) else { return };
-        for target in Target::all(session).filter(|target| target.route().group.is_none()) {
+    pub(super) fn announce_interest(
+        &self,
+        proxy: &Arc<Client>,
+        targets: impl IntoIterator<Item = Target>,
+        batch: &mut Batch,
+    ) {
+        for target in targets.into_iter().filter(|target| target.route().group.is_none()) {
             batch.worked(STORED);
             let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
             let subscription =

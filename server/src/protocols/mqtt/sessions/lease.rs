@@ -4,11 +4,11 @@
 //! accepts messages with QoS 1 and 2 only for one lease after it has read the sessions. Each poll renews that, so only a server
 //! that was stalled makes its publishers wait.
 
+use super::super::index::Stored;
 use super::{Mqtt, Runtime};
 use crate::rt;
 use futures::future::join_all;
 use hubbub_hub::{Client, PendingCommand};
-use hubbub_store::repository::sessions::Session;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,14 +18,15 @@ pub(super) const LEASE: Duration = Duration::from_millis(1_500);
 impl Mqtt {
     /// Waits until the linked servers have applied what is committed. Those that fail to, or take too long, are sent the
     /// `changed` sessions. Otherwise they would acknowledge messages without passing them to these sessions.
-    pub(super) async fn await_servers(&self, changed: &[Session]) {
+    pub(super) async fn await_servers(&self, changed: &[Arc<Stored>]) {
         let (Runtime { sync, push, .. }, expiry) = (self.runtime(), Instant::now() + LEASE);
         let update = |to: Arc<str>| async move {
             if sync.call(to.clone(), (), self.timeout()).await || !self.is_shared {
                 return;
             }
             // This needs no database, so a server that runs at all replies soon.
-            let pushes = changed.iter().map(|row| push.call(to.clone(), row, self.timeout() / 4));
+            let pushes =
+                changed.iter().map(|session| push.call(to.clone(), session.to_row(), self.timeout() / 4));
             if join_all(pushes).await.contains(&false) {
                 rt::sleep(expiry.saturating_duration_since(Instant::now())).await;
             }

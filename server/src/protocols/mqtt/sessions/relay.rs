@@ -34,7 +34,8 @@ impl Mqtt {
                 return true;
             };
             let entries = messages.iter().map(|(id, terms, draft)| {
-                Entry::new((*id, filter.number), filter.delivery(terms)).with(channel, &draft.item())
+                let entry = Entry::new((*id, filter.number), filter.delivery(terms));
+                Entry { group: target.group.clone(), ..entry }.with(channel, &draft.item())
             });
             let relayed = Relayed {
                 key: session.key.to_string(),

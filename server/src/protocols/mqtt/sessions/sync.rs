@@ -1,9 +1,8 @@
 //! The task that commits the write-behind buffer, keeps the index current, and follows the queues of connected sessions.
 
-use super::super::buffer::Write;
-use super::super::filter::{Filter, Parsed};
+use super::super::buffer::{Progress, Write};
 use super::super::hold::Hold;
-use super::super::index::{filter_bytes, Index, Stored, StoredRoute, Target, SESSION_BYTES};
+use super::super::index::{Index, Stored, StoredSubscription, Target};
 use super::super::message::format;
 use super::super::queue::Entry;
 use super::super::record::Key;
@@ -20,12 +19,12 @@ use hubbub_hub::{Batch, Farewell, Login, Now, PendingCommand, Principal};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::session_queue::{self, Backlog};
-use hubbub_store::repository::sessions::{self, Change};
+use hubbub_store::repository::sessions::{self, Change, Changed};
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::Transaction;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,7 +41,7 @@ impl Mqtt {
             is_failing: false,
             is_stale: false,
             unconfirmed: Vec::new(),
-            changed: HashMap::new(),
+            changed: HashSet::new(),
             access_stamp: None,
             suspects: HashMap::new(),
             missing: HashMap::new(),
@@ -69,30 +68,23 @@ impl Mqtt {
     /// Decodes a session. It has no proxy.
     pub(super) fn decode(&self, key: Key, row: sessions::Session, batch: &mut Batch) -> Stored {
         let (server, identity) = (&self.server, row.identity);
-        let (mut routes, mut bytes) = (Vec::new(), SESSION_BYTES + identity.extra_bytes);
-        for filter in row.subscriptions.into_iter().map(Filter::from) {
-            batch.worked(2 * STORED);
-            bytes += filter_bytes(&filter.text);
-            let Ok(Parsed { group, pattern, parent }) = filter.parse() else { continue };
-            let route = |pattern| StoredRoute { filter: filter.clone(), pattern, group: group.clone() };
-            routes.extend([pattern].into_iter().chain(parent).map(route));
-        }
-
-        batch.worked(2 * STORED);
+        batch.worked(2 * STORED * (1 + row.subscriptions.len()));
+        let subscriptions =
+            row.subscriptions.into_iter().map(|row| (row.number, StoredSubscription::new(row)));
         let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
         let login: Arc<Login> = server.access.login(principal).into();
         Stored {
             key,
             fence: row.fence,
-            version: row.version,
+            version: AtomicI64::new(row.version),
             name: identity.name.into(),
             login,
             owner: Tenant::parse(&identity.owner).unwrap_or_default(),
-            bytes,
+            extra_bytes: identity.extra_bytes,
             holder: identity.holder.map(Arc::from),
             left_ms: row.left_ms,
             expiry_s: identity.expiry_s,
-            routes,
+            subscriptions: RwLock::new(subscriptions.collect()),
             proxy: None,
             was_valid: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
@@ -110,8 +102,8 @@ struct Task {
     is_stale: bool,
     /// The clients whose subscriptions are committed, and not yet in every server's index.
     unconfirmed: Vec<PendingCommand>,
-    /// The sessions of these clients, each with its row once that is read.
-    changed: HashMap<Key, Option<sessions::Session>>,
+    /// The sessions of these clients.
+    changed: HashSet<Key>,
     /// The state of the access rules when all principals were last checked.
     access_stamp: Option<u64>,
     /// The sessions whose principal this server has never seen valid, and since when.
@@ -173,7 +165,7 @@ impl Task {
                     let is_absent = |target: &Target| !mqtt.is_elsewhere(&target.session);
                     run.packet_ids.is_some() || run.hold.is_some() && run.targets.iter().any(is_absent)
                 }
-                Write::Progress(..) => false,
+                Write::Progress(..) | Write::Redeliver(_) => false,
                 Write::Change(.., hold) => hold.is_some(),
             });
             let writes = Arc::new(Mutex::new(writes));
@@ -206,6 +198,10 @@ impl Task {
                     is_news |= run.targets.iter().any(|target| target.session.holder.is_some());
                 }
                 Write::Progress(_, progress) => progress.add.iter().for_each(Entry::release_hold),
+                Write::Redeliver(entries) => {
+                    entries.iter().for_each(Entry::release_hold);
+                    self.mqtt.wake_redelivery();
+                }
                 Write::Change(key, fence, changes, hold) => {
                     if fenced.contains(&fence.token) {
                         self.evict(key, fence.token, &mut batch);
@@ -213,7 +209,7 @@ impl Task {
                         (is_news, self.is_stale) = (true, true);
                         if let Some(hold) = hold {
                             self.unconfirmed.push(hold);
-                            self.changed.insert(key, None);
+                            self.changed.insert(key);
                         }
                     }
                 }
@@ -241,8 +237,8 @@ impl Task {
                     }
                     run.hold.is_none() && !run.targets.is_empty()
                 }
-                Write::Progress(_, progress) => {
-                    for entry in &mut progress.add {
+                Write::Progress(_, Progress { add: entries, .. }) | Write::Redeliver(entries) => {
+                    for entry in entries {
                         entry.hold.take_if(|hold| hold.expire(batch.now.instant));
                     }
                     true
@@ -265,7 +261,7 @@ impl Task {
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
             let (mqtt, holds) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
-            let changed: Vec<_> = std::mem::take(&mut self.changed).into_values().flatten().collect();
+            let changed: Vec<_> = self.changed.drain().filter_map(|key| mqtt.stored(key)).collect();
             rt::spawn(async move {
                 mqtt.await_servers(&changed).await;
                 drop(holds);
@@ -295,7 +291,7 @@ impl Task {
 
         let mut batch = Batch::new(Now::read());
         let present: HashSet<_> =
-            changes.rows.iter().filter_map(|row| Key::parse(&row.identity.key)).collect();
+            changes.rows.iter().filter_map(|row| Key::parse(&row.session.identity.key)).collect();
         let deleted: Vec<Key> = if changes.is_snapshot {
             mqtt.index.read().all().iter().map(|session| session.key).collect()
         } else {
@@ -305,16 +301,27 @@ impl Task {
             self.apply(key, None, changes.cursor.version, &mut batch);
             runtime.writer.pace(&mut batch).await;
         }
-        for row in changes.rows {
+        for Changed { session: mut row, unsubscribed } in changes.rows {
             let Some(key) = Key::parse(&row.identity.key) else { continue };
-            if let Some(changed) = self.changed.get_mut(&key) {
-                *changed = Some(row.clone());
+            match (mqtt.stored(key), unsubscribed) {
+                (Some(known), Some(unsubscribed)) if known.has_state_of(&row) => {
+                    self.update_subscriptions(&known, unsubscribed, row, &mut batch);
+                }
+                (Some(known), None)
+                    if !changes.is_snapshot && known.version.load(Ordering::Relaxed) == row.version => {}
+                (known, unsubscribed) => {
+                    if let Some((known, unsubscribed)) = known.zip(unsubscribed) {
+                        let (mut kept, unsubscribed) =
+                            (known.filters(), HashSet::<u64>::from_iter(unsubscribed));
+                        kept.retain(|filter| !unsubscribed.contains(&filter.number));
+                        // Of two with one number, the later counts.
+                        row.subscriptions = kept.iter().map(Into::into).chain(row.subscriptions).collect();
+                    }
+                    let stored = self.decode(key, row, &mut batch);
+                    self.apply(key, Some(stored), changes.cursor.version, &mut batch);
+                }
             }
-            if changes.is_snapshot || mqtt.stored(key).is_none_or(|known| known.version != row.version) {
-                let stored = self.decode(key, row, &mut batch);
-                self.apply(key, Some(stored), changes.cursor.version, &mut batch);
-                runtime.writer.pace(&mut batch).await;
-            }
+            runtime.writer.pace(&mut batch).await;
         }
         self.cursor = changes.cursor;
         mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
@@ -348,11 +355,31 @@ impl Task {
         Ok(())
     }
 
+    /// Applies a row that has only the changed subscriptions of a session. `numbers` are those of the deleted ones.
+    fn update_subscriptions(
+        &self,
+        session: &Arc<Stored>,
+        mut numbers: Vec<u64>,
+        row: sessions::Session,
+        batch: &mut Batch,
+    ) {
+        numbers.extend(row.subscriptions.iter().map(|subscription| subscription.number));
+        batch.worked(2 * STORED * numbers.len());
+        let new: Vec<_> = row.subscriptions.into_iter().map(StoredSubscription::new).collect();
+        if let Some(proxy) = &session.proxy {
+            numbers
+                .iter()
+                .for_each(|number| self.mqtt.server.hub.channels.unsubscribe_number(proxy, *number));
+            self.mqtt.announce_interest(proxy, new.iter().flat_map(|new| new.targets(session)), batch);
+        }
+        self.mqtt.update_index(|index| index.replace_subscriptions(session, &numbers, new));
+        session.version.store(row.version, Ordering::Relaxed);
+    }
+
     /// Decodes a session for the index, with its proxy if it needs one.
     fn decode(&self, key: Key, row: sessions::Session, batch: &mut Batch) -> Arc<Stored> {
         let mut stored = self.mqtt.decode(key, row, batch);
-        let needs_proxy = !self.mqtt.is_shared || stored.routes.iter().any(|route| route.group.is_some());
-        stored.proxy = ClientName::parse(&stored.name).ok().filter(|_| needs_proxy).map(|name| {
+        stored.proxy = ClientName::parse(&stored.name).ok().filter(|_| !self.mqtt.is_shared).map(|name| {
             let proxy = self.mqtt.server.hub.clients.detached(name, format(Wire::default()), batch.now);
             proxy.set_login(stored.login.clone());
             proxy
@@ -367,7 +394,9 @@ impl Task {
         let mqtt = self.mqtt.clone();
         let old = mqtt.update_index(|index| index.put(key, new.clone()));
         if let Some(new) = &new {
-            mqtt.announce_interest(new, batch);
+            if let Some(proxy) = &new.proxy {
+                mqtt.announce_interest(proxy, new.targets(), batch);
+            }
             self.check_principal(new, batch.now);
         }
         if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref()) {
@@ -377,8 +406,18 @@ impl Task {
             }
         }
 
+        let id = new.as_ref().map(|new| new.fence.session);
+        let is_member = |old: Arc<Stored>| old.targets().iter().any(|target| target.route().group.is_some());
+        if old.filter(|old| Some(old.fence.session) != id).is_some_and(is_member) {
+            mqtt.wake_redelivery();
+        }
+
         // Tokens are versions. A connection whose token is newer than what was read is not affected.
-        let Some(fence) = mqtt.session(key).and_then(|session| session.fence) else { return };
+        let Some((fence, session)) = mqtt.session(key).and_then(|it| Some((it.fence?, it))) else { return };
+        if Some(fence.session) != id && new.as_ref().map_or(version, |new| new.fence.token) >= fence.token {
+            // The database has passed on the stored messages of the deleted session, but lacks these.
+            mqtt.queue_redelivery(session.take_redeliverable(), batch);
+        }
         match new {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, batch),
             Some(new) if new.fence == fence && new.holder.is_none() => {

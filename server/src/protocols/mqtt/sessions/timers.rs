@@ -16,8 +16,8 @@ use hubbub_store::repository::sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The timers that are claimed at once. The lease is a guess at the longest outage that should not repeat a will.
-const CLAIM: Claim = Claim { jobs: 128, bytes: 1 << 20, lease: Duration::from_secs(30) };
+/// The jobs that are claimed at once. The lease is a guess at the longest outage that should not repeat a will or a message.
+pub(super) const CLAIM: Claim = Claim { jobs: 128, bytes: 1 << 20, lease: Duration::from_secs(30) };
 
 impl Mqtt {
     pub(super) fn start_timers(self: &Arc<Self>, runtime: &Runtime) {

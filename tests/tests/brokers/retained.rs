@@ -1,0 +1,49 @@
+//! The seam between the retained message of a new subscription and its live ones, where these take a slower path.
+
+use hubbub_tests::brokers::Connect;
+use hubbub_tests::{Cluster, Hub};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+
+/// A `DISCONNECT` that ends the session.
+const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
+
+/// Subscribes repeatedly at `reader` while a retained counter runs at `writer`. Each subscriber must see consecutive values.
+fn count_without_repetitions(writer: &Hub, reader: &Hub, expiry_s: u8) {
+    let (mut writer, is_done) = (Connect::default().to(writer), Arc::new(AtomicBool::new(false)));
+    writer.publish("counter", "0", true);
+    let is_stopped = is_done.clone();
+    let counting = std::thread::spawn(move || {
+        for first in (1..).step_by(4).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+            (first..first + 4).for_each(|n: u32| writer.start_publish("counter", &n.to_string(), true));
+            (0..4).for_each(|_| assert!(writer.puback() < 0x80));
+        }
+    });
+
+    for round in 0..10 {
+        let mut app = Connect { id: &format!("app{round}"), expiry_s, ..Connect::default() }.to(reader);
+        app.subscribe("counter", 1);
+        let seen = [(); 6].map(|()| app.take()["counter ".len()..].parse::<u32>().unwrap());
+        assert!(seen.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{seen:?}");
+        app.socket.send(END_SESSION);
+        app.socket.rest();
+    }
+    is_done.store(true, Ordering::Relaxed);
+    counting.join().unwrap();
+}
+
+#[test]
+fn a_durable_message_comes_either_retained_or_live() {
+    let hub = Hub::with(["--keep", "counter=1d"]);
+    for expiry_s in [0, 255] {
+        count_without_repetitions(&hub, &hub, expiry_s);
+    }
+}
+
+#[test]
+fn a_message_of_another_server_comes_either_retained_or_live() {
+    let cluster = Cluster::joined(2);
+    for expiry_s in [0, 255] {
+        count_without_repetitions(cluster.hub(0), cluster.hub(1), expiry_s);
+    }
+}
