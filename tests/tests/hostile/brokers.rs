@@ -82,7 +82,7 @@ fn malformed_packets_are_refused_with_their_reason() {
                 assert_eq!(client.expect(0xe0)[0], 0x81, "{filter}");
             }
         }
-        assert_eq!(Connect::default().to(hub).subscribe(&"a/".repeat(20), 0), 0x8f);
+        assert_eq!(Connect::default().to(hub).subscribe(&"a/".repeat(40), 0), 0x8f);
 
         assert_eq!(Connect { properties: &[0x16, 0, 0], ..Connect::default() }.to(hub).code, 0x82);
         let mut without_user = hub.socket();
