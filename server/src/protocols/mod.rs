@@ -45,6 +45,7 @@ impl Protocols {
         let nats = nats::Nats::new(server);
         let sockets = vec![("mqtt", mqtt::start(&mqtt, true)), ("nats", nats::start(&nats, true))];
         let site = Site {
+            requests: Default::default(),
             server: server.clone(),
             web: web.clone(),
             files,

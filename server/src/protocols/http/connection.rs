@@ -128,6 +128,10 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
             let response = session.handle(request).await;
             if let Some(completion) = session.completion.take() {
                 *slot.lock() = Some(Box::pin(async move { session.complete_response(completion).await }));
+            } else if earlier == 0 && session.count_request() {
+                // Respond after all ready connections are handled. Otherwise their next requests would interrupt that, at
+                // the cost of a context switch each.
+                rt::yield_now().await;
             }
             Ok(response)
         })

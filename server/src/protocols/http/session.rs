@@ -21,6 +21,7 @@ use hubbub_shared::refusal::Refusal;
 use parking_lot::Mutex;
 use std::future::{poll_fn, Future};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 /// What HTTP connections share.
@@ -38,6 +39,8 @@ pub struct Site {
     /// Other protocols over WebSockets, by their name, which is their path and their subprotocol. They get the bytes of the
     /// messages, and write frames.
     pub sockets: Vec<(&'static str, Start)>,
+    /// Counts requests, for [`Session::count_request`].
+    pub requests: AtomicU64,
 }
 
 /// The protocol that a connection continues with after a response.
@@ -71,6 +74,8 @@ pub struct Session {
     is_named: bool,
     /// Whether a trusted proxy has forwarded a request on this connection.
     is_forwarded: bool,
+    /// The value of [`Site::requests`] at the last request.
+    last_request: Option<u64>,
 }
 
 impl Session {
@@ -98,7 +103,14 @@ impl Session {
             acl_version: 0,
             is_named: false,
             is_forwarded: false,
+            last_request: None,
         }
+    }
+
+    /// Counts a request, and returns whether another connection has had one since the previous request of this one.
+    pub fn count_request(&mut self) -> bool {
+        let number = self.site.requests.fetch_add(1, Ordering::Relaxed);
+        self.last_request.replace(number).is_some_and(|last| last + 1 < number)
     }
 
     /// Fails with 503 if the hub has closed the client, whose rights then follow no changes any more.
