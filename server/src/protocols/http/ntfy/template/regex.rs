@@ -6,7 +6,7 @@ use super::sandbox::{charge, check_deadline};
 use gtmpl_ng::{Func, Value};
 use regex_lite::{Regex, RegexBuilder};
 
-/// Bytes of an expression.
+/// Bytes of an expression, or of a replacement that refers to its groups.
 const MAX_PATTERN: usize = 4 << 10;
 /// Capture groups of an expression. Each state of a search holds the offsets of all.
 const MAX_GROUPS: usize = 32;
@@ -110,6 +110,10 @@ fn split(args: &[Value]) -> Result {
 fn replace_all(args: &[Value], expands: bool) -> Result {
     let [pattern, haystack, replacement] = exactly(args)?.each_ref().map(text);
     let regex = compile(&pattern, &haystack)??;
+    // The expansion scans the rest of the replacement for each unclosed `${`.
+    if expands && replacement.len() > MAX_PATTERN {
+        return Err(error("the replacement is too long"));
+    }
     let references = if expands { replacement.matches('$').count() } else { 0 };
 
     let (mut replaced, mut start) = (String::new(), 0);

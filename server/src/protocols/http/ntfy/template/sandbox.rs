@@ -123,10 +123,19 @@ fn instrument(mut rest: &str) -> Result<String, Problem> {
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start + 2]);
         rest = &rest[start + 2..];
+        let mut has_parenthesis = false;
         while !rest.is_empty() && !rest.starts_with("}}") {
             let (token, after) = rest.split_at(token_length(rest));
             rest = after;
+            has_parenthesis |= token == "(";
             match token {
+                // Each assignment copies its value without a charge.
+                "=" if has_parenthesis => {
+                    return Err(Problem::new(
+                        40043,
+                        "assign a variable at the start of an action, not in parentheses",
+                    ));
+                }
                 "define" | "template" | "block" | "call" => {
                     return Err(Problem::new(40044, format!("{token} is not allowed")));
                 }
@@ -273,7 +282,7 @@ mod tests {
             r#"{{splitList "y" .big | len}}"#.to_owned(),
             r#"{{repeat 1000000000 "x"}}"#.to_owned(),
             r#"{{regexReplaceAllLiteral "y" (trunc 100 .big) .big}}"#.to_owned(),
-            r#"{{regexReplaceAll "y+" (trunc 9999 .big) (repeat 9999 "$0")}}"#.to_owned(),
+            r#"{{regexReplaceAll "y+" (trunc 99999 .big) (repeat 999 "$0")}}"#.to_owned(),
         ] {
             let problem = render(&source).expect_err(&source);
             assert!(problem.message.contains("too much memory"), "{source:.40}: {problem:?}");
@@ -289,6 +298,8 @@ mod tests {
             ("{{.big}}".to_owned(), 40041),
             (r#"{{regexFind "(y{999}){999}" "y"}}"#.to_owned(), 40045),
             (r#"{{regexFind "y{500}z" .big}}"#.to_owned(), 40045),
+            (r#"{{regexReplaceAll "^" "" (repeat 9999 "${") | len}}"#.to_owned(), 40045),
+            ("{{$a := ($b := 1)}}".to_owned(), 40043),
             (r#"{{date "2006" 9000000000000000000}}"#.to_owned(), 40045),
             (r#"{{dateInZone "15" 0 "Europe/Berlin"}}"#.to_owned(), 40045),
             (r#"{{"\x"}}"#.to_owned(), 40043),
