@@ -22,7 +22,7 @@ pub const RETENTION_MS: i64 = 7 * 86_400_000;
 /// The bytes that an attachment is charged at least: one database page.
 pub const MIN_CHARGE: usize = 4 << 10;
 /// The time without a new chunk after which an incomplete attachment is an orphan, in milliseconds. That is 437 bytes a second.
-const MAX_UPLOAD_MS: i64 = 10 * 60_000;
+pub const MAX_UPLOAD_MS: i64 = 10 * 60_000;
 /// How often expired attachments are looked for. A guess.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -11,6 +11,7 @@ on_every_store!(
     expired_and_incomplete_attachments_are_hidden_and_removed,
     the_directory_of_an_earlier_version_is_imported_once,
     an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails,
+    an_upload_fails_if_the_database_has_lost_a_chunk,
 );
 
 /// Returns content whose chunks all differ.
@@ -56,6 +57,20 @@ fn an_attachment_outlives_its_server_but_not_its_channel(disk: &Disk) {
 
 fn send_chunk(socket: &mut Socket, bytes: &[u8]) {
     socket.send([format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat());
+}
+
+fn an_upload_fails_if_the_database_has_lost_a_chunk(disk: &Disk) {
+    let hub = disk.hub().start();
+    let (mut socket, content) = (hub.socket(), content(600_000));
+    socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 600000\r\n\r\n");
+    socket.send(&content[..300_000]);
+    wait::until("the first chunk", || {
+        (disk.sql("SELECT count(*) FROM attachment_chunk") == ["1"]).then_some(())
+    });
+
+    disk.sql("DELETE FROM attachment_chunk");
+    socket.send(&content[300_000..]);
+    assert!(http::read(&mut socket).body.contains("send it again"));
 }
 
 fn an_upload_is_stored_as_it_arrives_and_leaves_nothing_if_it_fails(disk: &Disk) {

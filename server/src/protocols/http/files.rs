@@ -7,7 +7,7 @@ use super::request::Request;
 use super::response::{self, Response, ResponseExt};
 use super::session::Session;
 use crate::access::unguessable;
-use crate::engine::attachments::{Attachments, Stored, CHUNK};
+use crate::engine::attachments::{Attachments, Stored, CHUNK, MAX_UPLOAD_MS};
 use crate::net::connection::answered;
 use crate::rt;
 use hubbub_hub::Now;
@@ -93,7 +93,11 @@ impl Session {
 
         let mut size = 0;
         let expires_ms = loop {
-            let chunk = body.take(CHUNK).await?;
+            // A sender that trickles would hold its share of the incomplete uploads for ever.
+            let deadline = Instant::now() + Duration::from_millis(MAX_UPLOAD_MS.unsigned_abs());
+            let chunk = rt::before(deadline, body.take(CHUNK)).await;
+            let chunk =
+                chunk.ok_or_else(|| Problem::new(40000, "the upload has stalled; send it again"))??;
             size += chunk.len();
             body::check_length(size, max)?;
             if size > paid {

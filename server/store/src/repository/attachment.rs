@@ -99,11 +99,15 @@ pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
 
 /// Makes an attachment visible that was created without a charge, and charges its owner without checking quotas.
 ///
-/// Returns its new creation time, or `None` if it was deleted.
+/// Returns its new creation time, or `None` if it was deleted or lacks a chunk. A crash of the database can lose the latest
+/// chunks, which are committed without an fsync.
 pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Result<Option<i64>, Error> {
     let update = "UPDATE attachment SET state = 1, size = $2, charged = $3, created_ms = now_ms()
-        WHERE id = $1 AND state = 0 RETURNING owner, created_ms";
-    let Some(row) = sql.query_opt(update, &[&id, &size, &charged])? else { return Ok(None) };
+        WHERE id = $1 AND state = 0 AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
+        RETURNING owner, created_ms";
+    let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK)])? else {
+        return Ok(None);
+    };
     charge(sql, row.get(0)?, charged)?;
     row.get(1).map(Some)
 }
