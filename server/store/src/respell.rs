@@ -91,6 +91,13 @@ fn convert(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
             while new.contains('%') && !taken.insert(id(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
                 log::warn!(old = old, new = new.as_str(); "renamed a channel whose new spelling is taken");
+                // The rules for its new spelling must also protect its history.
+                let copy =
+                    "INSERT INTO acl_rule SELECT who, $1, access, account FROM acl_rule WHERE subject = $2
+                    ON CONFLICT DO NOTHING";
+                if column.select == COLUMNS[0].select {
+                    sql.execute(copy, &[&new, &old])?;
+                }
             }
             changes.push((new, scope, old));
         }

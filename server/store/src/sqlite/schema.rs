@@ -100,6 +100,20 @@ mod tests {
     }
 
     #[test]
+    fn channels_whose_new_spellings_collide_stay_apart_and_protected() {
+        let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
+        upgrade(&connection, &steps[..steps.iter().position(|step| respells_names(step)).unwrap()]).unwrap();
+        let old = "INSERT INTO channel (name, created_ms) VALUES ('50%', 0), ('50%25', 0);
+            INSERT INTO acl_rule VALUES ('everyone', '50%25', 'none', NULL);";
+        connection.execute_batch(old).unwrap();
+        upgrade(&connection, &steps).unwrap();
+        for select in ["name ORDER BY name) FROM channel", "subject ORDER BY subject) FROM acl_rule"] {
+            let names = connection.query_row(&format!("SELECT group_concat({select}"), [], |row| row.get(0));
+            assert_eq!(names, Ok("50%,50~%".to_owned()));
+        }
+    }
+
+    #[test]
     fn a_file_of_version_1_is_upgraded_and_keeps_its_messages() {
         let connection = Connection::open_in_memory().unwrap();
         upgrade(&connection, &migrations()[..1]).unwrap();
