@@ -12,7 +12,7 @@ const WORD = /(?:[a-z_]+=)?"[^"]+"(?!\S)|\S+/g;
 
 export const words = (text) => text.match(WORD) ?? [];
 const firstWord = (text) => (/^\S/.test(text) ? words(text)[0] : "");
-const unquote = (word) => word.replace(/^"([^"]+)"$/, "$1");
+export const unquote = (word) => word.replace(/^"([^"]+)"$/, "$1");
 
 /** Returns a name as an argument of a command: in double quotes if it contains a space. */
 export const quoted = (name) => (name.includes(" ") ? `"${name}"` : name);

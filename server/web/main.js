@@ -2,7 +2,7 @@
 // `app` and ask it for whatever concerns more than themselves.
 
 import { Admin } from "./admin.js";
-import { explain, parse } from "./commands.js";
+import { explain, parse, unquote } from "./commands.js";
 import { Composer, escapeCommand } from "./composer.js";
 import { Connection } from "./connection.js";
 import { $, morph } from "./dom.js";
@@ -436,7 +436,7 @@ class App {
     const own = {
       __proto__: null,
       query: () => this.open(`@${rest.replace(/^@/, "")}`),
-      go: () => this.open(rest.replace(/^#(?!@)/, "")),
+      go: () => this.open(unquote(rest).replace(/^#(?!@)/, "")),
       mute: () => this.mute(),
       away: () => this.run(`welcome ${rest}`),
       search: () => this.search.open(rest),

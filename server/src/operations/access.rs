@@ -66,7 +66,11 @@ fn end(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
 
 /// The rules in `can`: several are separated by commas, or in an array.
 fn can(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
-    let words = command.words("can")?;
+    let words = match command.value("can") {
+        // A channel name may contain spaces.
+        Some(hubbub_shared::command::Value::Text(text)) => vec![text.into()],
+        _ => command.words("can")?,
+    };
     let texts = words.iter().flat_map(|word| word.split(',')).filter(|text| !text.is_empty());
     if texts.clone().nth(max).is_some() {
         return Err(too_many_rules(max));

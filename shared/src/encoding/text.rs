@@ -118,8 +118,9 @@ pub fn split_arguments(mut text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns a name as an argument of a text command: in double quotes if it contains a space.
+#[inline]
 pub fn quoted(name: &str) -> Cow<'_, str> {
-    if name.contains(' ') {
+    if name.as_bytes().contains(&b' ') {
         format!("\"{name}\"").into()
     } else {
         name.into()
@@ -214,7 +215,9 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 /// Appends the line of a message that has to be acknowledged. It shows what to write after `ack`.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
     let attempt = if attempt > 1 { format!(" attempt {attempt}") } else { String::new() };
-    out.extend_from_slice(format!("[{} {delivery}{attempt}] {}: ", message.channel, message.from).as_bytes());
+    out.extend_from_slice(
+        format!("[{} {delivery}{attempt}] {}: ", quoted(message.channel), message.from).as_bytes(),
+    );
     push_title(message.headers, out);
     push_payload(message.payload, out);
     out.push(b'\n');
@@ -223,7 +226,7 @@ pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mu
 /// Writes the part of [`push_message`] before the payload.
 pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'[');
-    out.extend_from_slice(message.channel.as_bytes());
+    out.extend_from_slice(quoted(message.channel).as_bytes());
     out.extend_from_slice(b"] ");
     out.extend_from_slice(message.from.as_bytes());
     out.extend_from_slice(b": ");
@@ -264,6 +267,7 @@ pub fn push_direct(direct: &Direct<'_>, out: &mut Vec<u8>) {
 /// Appends the line of a request to a provider. It must not look like a direct message: the provider would answer
 /// what nobody has asked, under the number of another client's request.
 pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+    let service = quoted(service);
     out.extend_from_slice(format!("request {request_id} {service} {from}: ").as_bytes());
     push_payload(payload, out);
     out.push(b'\n');

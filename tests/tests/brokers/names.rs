@@ -23,7 +23,7 @@ fn a_name_is_shown_as_written_on_every_server() {
     cluster.wait_joined();
 
     Connect { id: "sensor", ..Connect::default() }.to(cluster.hub(0)).publish(topic, "21", false);
-    assert_eq!(person.line(), format!("[{channel}] sensor: 21"));
+    assert_eq!(person.line(), format!("[\"{channel}\"] sensor: 21"));
     assert_eq!(mqtt.take(), format!("{topic} 21"));
     assert_eq!(nats.lines(2), "MSG z2m.Датчик%20в%20детской 1 2|21");
     while !stream.must_line().contains(&format!(r#""topic":"{channel}","message":"21""#)) {}
@@ -70,6 +70,8 @@ fn no_second_spelling_bypasses_a_rule() {
     for line in ["allow everyone > read-write", "deny everyone home.büro", "deny everyone \"home.a b\""] {
         admin.ask(line).ok();
     }
+    admin.ask("account add ann role=admin correct horse").ok();
+    admin.ask("token create ann can=\"read=home.a b\"").ok();
     admin.ask("subscribe home.büro \"home.a b\"").ok();
 
     let mut eve = hub.client(Encoding::Json);

@@ -215,7 +215,7 @@ impl App {
 
     /// A conversation by its name, or by its number in the list.
     fn named(&self, name: &str) -> Option<usize> {
-        let name = name.trim_start_matches('#');
+        let name = name.trim_matches('"').trim_start_matches('#');
         let number = name.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
         let all = || self.conversations.iter();
         let exact = all().position(|c| c.label() == name || c.name() == name);
