@@ -228,6 +228,10 @@ for text in [
     '{{contains "a" .s}} {{hasPrefix "b" .s}} {{hasSuffix "b" .s}} {{splitList " " .s | join "+"}} {{toJSON .o}}',
     '{{.none | default "d"}} {{.s | default "d"}} {{coalesce .z .s}} {{empty .z}} {{ternary 1 2 false}}',
     '{{first .l}} {{last .l}} {{list 1 2}} {{has "a" (list "a")}} {{hasKey .o "k"}}',
+    '{{squote .s}} {{trimAll "ab" .s}}! {{cat .s 1}} {{plural "a" "b" 1}} {{substr 1 -1 .s}} {{substr 0 1 .s}} {{atoi "7" | add1}}',
+    '{{toPrettyJSON .o | indent 2}}{{nindent 1 .s}}',
+    '{{rest .l}} {{initial .l}} {{reverse .l}} {{sortAlpha .l}} {{list 1 2 1 | uniq}} {{until 3}}',
+    '{{keys .o | sortAlpha}} {{get .o "k"}}{{get .o "none"}} {{dict "a" 1 "b" | toJSON}}',
     "{{add 1 .n}} {{sub .n 1}} {{mul .n 2}} {{div .n 2}} {{mod .n 2}} {{max 1 .n}} {{min 1 .n}}",
     '{{round .f 1}} {{floor .f}} {{ceil .f}}',
     r'{{"\\"}} {{"\u00fc!"}} {{`\d`}} {{"}}"}}',
@@ -328,7 +332,7 @@ publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, differs=("`At`", {"schedule
 publish(headers={"At": "yesterday"}, differs=("`At`", {"code": 40004}))
 publish(headers={"Actions": "view, a=b, https://c,"}, differs=("`Actions`", {"message": "hi"}))
 template("{{.id}} {{eq .n 5}}", ("numbers in templates", {"message": "12345678 true"}))
-template('{{until 2}}', ("template functions", {"code": 40043}))
+template('{{urlParse "a"}}', ("template functions", {"code": 40043}))
 template('{{dateInZone "15" 0 "Europe/Berlin"}}', ("times in templates", {"code": 40045}))
 template('{{date "2006" .id}}', ("times in templates", {"message": "1970"}))
 template('{{regexMatch "(?i)ü" "Ü"}}', ("regular expressions", {"message": "false"}))

@@ -7,6 +7,7 @@ use gtmpl_ng::{funcs, Func, FuncError, Number, NumberKind, Value};
 use serde_json::Value as Json;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
+use std::collections::{HashMap, HashSet};
 
 pub type Result<T = Value> = std::result::Result<T, FuncError>;
 
@@ -35,12 +36,22 @@ pub const ALL: &[(&str, Func)] = &[
     ("contains", |args| strings(args, |[part, text]| text.contains(&part))),
     ("hasPrefix", |args| strings(args, |[part, text]| text.starts_with(&part))),
     ("hasSuffix", |args| strings(args, |[part, text]| text.ends_with(&part))),
+    ("squote", |args| strings(args, |[text]| format!("'{text}'"))),
+    ("trimAll", |args| strings(args, |[cut, text]| trim_all(&cut, &text))),
+    ("cat", |args| expanding(args, |args| Ok(args.iter().map(text).collect::<Vec<_>>().join(" ").into()))),
+    ("plural", |args| {
+        exactly(args).map(|[one, many, count]| if integer(count) == 1 { one } else { many }.clone())
+    }),
+    ("indent", |args| indent(args, "")),
+    ("nindent", |args| indent(args, "\n")),
+    ("substr", substring),
     ("trunc", trunc),
     ("repeat", repeat),
     ("replace", replace),
     ("splitList", split_list),
     ("join", join),
     ("toJSON", |args| expanding(args, |args| Ok(format!("{}", to_json(&exactly::<1>(args)?[0])).into()))),
+    ("toPrettyJSON", pretty_json),
     // Hashes and encodings.
     ("sha1sum", |args| strings(args, |[text]| hex(&Sha1::digest(text)))),
     ("sha256sum", |args| strings(args, |[text]| hex(&Sha256::digest(text)))),
@@ -60,10 +71,24 @@ pub const ALL: &[(&str, Func)] = &[
     ("first", |args| Ok(items(&exactly::<1>(args)?[0])?.first().cloned().unwrap_or(Value::Nil))),
     ("last", |args| Ok(items(&exactly::<1>(args)?[0])?.last().cloned().unwrap_or(Value::Nil))),
     ("has", |args| exactly(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))),
+    ("rest", |args| rearrange(args, |items| drop(items.drain(..items.len().min(1))))),
+    ("initial", |args| rearrange(args, |items| drop(items.pop()))),
+    ("reverse", |args| rearrange(args, |items| items.reverse())),
+    ("sortAlpha", |args| rearrange(args, |items| items.sort_by_cached_key(text))),
+    ("uniq", |args| rearrange(args, deduplicate)),
+    ("until", until),
+    ("dict", dictionary),
+    ("get", |args| {
+        exactly(args)
+            .and_then(|[map, key]| Ok(entries(map)?.get(&text(key)).cloned().unwrap_or_else(|| "".into())))
+    }),
+    ("keys", |args| exactly(args).and_then(|[map]| Ok(sorted_keys(entries(map)?).into()))),
     ("hasKey", has_key),
     // Numbers. As in Sprig, arithmetic drops fractions.
     ("int", |args| exactly(args).map(|[value]| integer(value).into())),
     ("float64", |args| exactly(args).map(|[value]| float(value).into())),
+    ("atoi", |args| strings(args, |[text]| text.parse::<i64>().unwrap_or(0))),
+    ("add1", |args| exactly(args).map(|[value]| integer(value).saturating_add(1).into())),
     ("add", |args| integers(args, i64::checked_add)),
     ("sub", |args| integers(args, i64::checked_sub)),
     ("mul", |args| integers(args, i64::checked_mul)),
@@ -222,6 +247,84 @@ fn trunc(args: &[Value]) -> Result {
     let kept = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let skipped = if count < 0 { text.chars().count().saturating_sub(kept) } else { 0 };
     Ok(text.chars().skip(skipped).take(kept).collect::<String>().into())
+}
+
+/// Returns the characters from `start` up to `end`. A negative `end` is the end of the text.
+fn substring(args: &[Value]) -> Result {
+    let [start, end, value] = exactly(args)?;
+    let start = usize::try_from(integer(start)).unwrap_or(0);
+    let end = usize::try_from(integer(end)).unwrap_or(usize::MAX);
+    Ok(text(value).chars().take(end).skip(start).collect::<String>().into())
+}
+
+fn trim_all(cut: &str, text: &str) -> String {
+    let cut: HashSet<char> = cut.chars().collect();
+    text.trim_matches(|c| cut.contains(&c)).to_owned()
+}
+
+fn indent(args: &[Value], before: &str) -> Result {
+    let [count, value] = exactly(args)?;
+    let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
+    charge(count.saturating_mul(text.split('\n').count()))?;
+    let lines: Vec<_> = text.split('\n').map(|line| " ".repeat(count) + line).collect();
+    Ok(format!("{before}{}", lines.join("\n")).into())
+}
+
+/// Indentation grows with the depth, so the output is charged as it is written.
+fn pretty_json(args: &[Value]) -> Result {
+    struct Charged(Vec<u8>);
+
+    impl std::io::Write for Charged {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            charge(bytes.len()).map_err(|why| std::io::Error::other(why.to_string()))?;
+            self.0.write(bytes)
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let ([value], mut out) = (exactly(args)?, Charged(Vec::new()));
+    serde_json::to_writer_pretty(&mut out, &to_json(value)).map_err(|why| error(&why.to_string()))?;
+    Ok(String::from_utf8_lossy(&out.0).into_owned().into())
+}
+
+/// Returns a changed copy of a list.
+fn rearrange(args: &[Value], change: fn(&mut Vec<Value>)) -> Result {
+    let [list] = exactly(args)?;
+    let mut items = items(list)?.to_vec();
+    change(&mut items);
+    Ok(Value::Array(items))
+}
+
+fn deduplicate(items: &mut Vec<Value>) {
+    let mut seen = HashSet::new();
+    items.retain(|item| seen.insert(to_json(item)));
+}
+
+fn until(args: &[Value]) -> Result {
+    let [count] = exactly(args)?.each_ref().map(integer);
+    charge(usize::try_from(count).unwrap_or(0).saturating_mul(size_of::<Value>()))?;
+    Ok(Value::Array((0..count).map(Into::into).collect()))
+}
+
+fn dictionary(args: &[Value]) -> Result {
+    let entry = |pair: &[Value]| (text(&pair[0]), pair.get(1).cloned().unwrap_or_else(|| "".into()));
+    expanding(args, |args| Ok(Value::Map(args.chunks(2).map(entry).collect())))
+}
+
+fn entries(value: &Value) -> Result<&HashMap<String, Value>> {
+    match value {
+        Value::Map(map) => Ok(map),
+        _ => Err(error("a map is expected")),
+    }
+}
+
+fn sorted_keys(map: &HashMap<String, Value>) -> Vec<String> {
+    let mut keys: Vec<_> = map.keys().cloned().collect();
+    keys.sort();
+    keys
 }
 
 fn repeat(args: &[Value]) -> Result {

@@ -281,6 +281,8 @@ mod tests {
             r#"{{replace "y" .big .big}}"#.to_owned(),
             r#"{{splitList "y" .big | len}}"#.to_owned(),
             r#"{{repeat 1000000000 "x"}}"#.to_owned(),
+            r#"{{indent 1000000000 "x"}}"#.to_owned(),
+            "{{until 1000000000}}".to_owned(),
             r#"{{regexReplaceAllLiteral "y" (trunc 100 .big) .big}}"#.to_owned(),
             r#"{{regexReplaceAll "y+" (trunc 99999 .big) (repeat 999 "$0")}}"#.to_owned(),
         ] {
