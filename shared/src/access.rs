@@ -208,6 +208,19 @@ impl FromStr for Rule {
     }
 }
 
+/// Returns the confirmation of a changed rule. `access` is `None` if the rule was removed.
+pub fn describe_change(who: &str, subject: &Subject, access: Option<Access>) -> String {
+    let text = match access {
+        None => return format!("{who} has no rule of its own for {subject}"),
+        Some(Access::None) => format!("denied access to {subject} for {who}"),
+        Some(access) => format!("{who} has {access} on {subject}"),
+    };
+    if subject.pattern.contains('/') {
+        return text + "; this covers no MQTT topic with a slash, since a/+/# is a.*.> here";
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -234,6 +234,7 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
 }
 
 fn bad_channel(text: &str, why: Cow<'static, str>) -> Refusal {
+    let why = if text == "#" { "that is how MQTT writes it; # is > here".into() } else { why };
     Refusal::new(Code::BadChannel, format!("{}: {why}", quote(text)))
 }
 

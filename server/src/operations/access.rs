@@ -366,13 +366,11 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         let message = "of the channels that start with $, only those below $dead can have rules";
         return Err(Refusal::new(Code::BadChannel, message));
     }
-    let mut text = match access {
-        Some(access) => format!("{who} has {access} on {subject}"),
-        None => format!("{who} has no rule of its own for {subject}"),
-    };
-    if access.is_some() && subject.pattern.contains('/') {
-        text += "; this covers no MQTT topic with a slash, since a/+/# is a.*.> here";
+    // Such a rule would match no topic, so a denial would fail open.
+    if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
+        return Err(Refusal::new(Code::BadChannel, "that is how MQTT writes it; a/+/# is a.*.> here"));
     }
+    let text = hubbub_shared::access::describe_change(&who, &subject, access);
     commit_as_admin(call, said(text), move |_, cache, changes| {
         if !who.eq_ignore_ascii_case(EVERYONE) {
             existing(cache, &who)?;

@@ -70,6 +70,7 @@ fn no_second_spelling_bypasses_a_rule() {
     for line in ["allow everyone > read-write", "deny everyone home.büro", "deny everyone \"home.a b\""] {
         admin.ask(line).ok();
     }
+    assert_eq!(admin.ask("deny everyone home/+/lock").code(), "bad-channel");
     admin.ask("account add ann role=admin correct horse").ok();
     admin.ask("token create ann can=\"read=home.a b\"").ok();
     admin.ask("subscribe home.büro \"home.a b\"").ok();

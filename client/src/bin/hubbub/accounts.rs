@@ -10,6 +10,7 @@ use crate::secret;
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, TokenReply};
 use hubbub_client::Client;
+use hubbub_shared::access::{describe_change, Access};
 use hubbub_shared::encoding::escape::shown;
 use serde_json::value::RawValue;
 use serde_json::{json, Map, Value};
@@ -336,12 +337,15 @@ pub struct AllowArgs {
 /// `hubbub allow`
 pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
     let AllowArgs { who, subject, access } = args;
-    let said = match access.as_str() {
-        "default" => format!("{who} has no rule of its own for {subject}"),
-        access => format!("{who} has {access} on {subject}"),
-    };
+    let granted = (!access.eq_ignore_ascii_case("default")).then(|| access.parse()).transpose();
+    let said = confirmation(&who, &subject, granted.unwrap_or_default());
     let asked = given([("who", Some(who)), ("subject", Some(subject)), ("access", Some(access))]);
     globals.decide("allow", asked, &said).await
+}
+
+/// Returns the text for a changed rule. The hub refuses an invalid one, so that is never shown.
+fn confirmation(who: &str, subject: &str, access: Option<Access>) -> String {
+    subject.parse().map(|subject| describe_change(who, &subject, access)).unwrap_or_default()
 }
 
 /// Close something to somebody
@@ -361,7 +365,7 @@ pub struct DenyArgs {
 
 /// `hubbub deny`
 pub async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
-    let said = format!("{} has none on {}", args.who, args.subject);
+    let said = confirmation(&args.who, &args.subject, Some(Access::None));
     globals.decide("deny", given([("who", Some(args.who)), ("subject", Some(args.subject))]), &said).await
 }
 
