@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 
 /// Entries of a list. A guess: more conversations than anybody reads.
 pub const MAX_ENTRIES: usize = 1000;
+/// Bytes of the names in a list.
+const MAX_LIST_BYTES: usize = 256 * MAX_ENTRIES;
 /// Servers. A guess; the least recently used are dropped.
 pub const MAX_SERVERS: usize = 100;
 /// Bytes of the file. The longest lists of one server take half of it. The least recently used servers are
@@ -133,9 +135,9 @@ impl Entry {
     fn new(server: &str, now: &Remembered) -> Entry {
         Entry {
             server: server.to_owned(),
-            channels: now.channels.iter().take(MAX_ENTRIES).map(Pattern::to_string).collect(),
+            channels: bounded(now.channels.iter().map(Pattern::to_string)),
             people: now.people.iter().take(MAX_ENTRIES).cloned().collect(),
-            muted: now.muted.iter().filter(|name| fits(name)).take(MAX_ENTRIES).cloned().collect(),
+            muted: bounded(now.muted.iter().filter(|name| fits(name)).cloned()),
             current: now.current.clone().filter(|name| fits(name)),
             anonymous: now.anonymous.clone(),
         }
@@ -249,6 +251,16 @@ fn change(folder: &Path, entry: Entry) -> io::Result<()> {
     // The lock goes with its file.
 }
 
+/// Collects the first names, up to [`MAX_ENTRIES`] and [`MAX_LIST_BYTES`].
+fn bounded(names: impl Iterator<Item = String>) -> Vec<String> {
+    let mut bytes = 0;
+    let has_room = |name: &String| {
+        bytes += name.len();
+        bytes <= MAX_LIST_BYTES
+    };
+    names.take(MAX_ENTRIES).take_while(has_room).collect()
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -347,7 +359,10 @@ mod tests {
         many.channels = (0..MAX_ENTRIES + 9).map(|n| Pattern::parse(&format!("c{n}")).unwrap()).collect();
         many.muted = vec!["\u{1}".repeat(MAX_CONVERSATION); MAX_ENTRIES + 9];
         let entry = Entry::new("x", &many);
-        assert_eq!((entry.channels.len(), entry.muted.len()), (MAX_ENTRIES, MAX_ENTRIES));
+        assert_eq!(
+            (entry.channels.len(), entry.muted.len()),
+            (MAX_ENTRIES, MAX_LIST_BYTES / MAX_CONVERSATION)
+        );
         for n in 0..MAX_SERVERS {
             all.put(Entry { server: format!("long-{n}"), ..entry.clone() });
         }

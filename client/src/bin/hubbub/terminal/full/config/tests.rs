@@ -66,7 +66,7 @@ fn mistakes_are_told_with_line_and_key_and_what_would_have_been_right() {
             "join = 'ops'",
             "line 1, column 8: join: \"ops\" is not a list of channels, such as [\"ops\", \"build.>\"]",
         ),
-        ("join = ['ops',\n 'a b']", "line 2, column 2: join: \"a b\": a channel name is tokens"),
+        ("join = ['ops',\n 'a..b']", "line 2, column 2: join: \"a..b\": a token between dots"),
         ("join = ['ops', 7]", "line 1, column 16: join: 7 is not a text in quotes"),
         ("rejoin = 'yes'", "line 1, column 10: rejoin: \"yes\" is not true or false"),
         ("scrollback = 99", "line 1, column 14: scrollback: 99 is not a whole number from 100 to 1000000"),
