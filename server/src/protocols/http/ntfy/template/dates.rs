@@ -2,7 +2,7 @@
 //! for one.
 
 use super::functions::{error, exactly, integer, text, Result};
-use super::sandbox::charge;
+use super::sandbox::{charge, check_deadline};
 use chrono::format::{parse_and_remainder, Parsed, StrftimeItems};
 use chrono::{DateTime, Datelike, FixedOffset, Local, NaiveDate, TimeDelta, TimeZone, Timelike, Utc};
 use gtmpl_ng::{Func, Value};
@@ -126,6 +126,7 @@ fn format(layout: &str, time: Time) -> Result {
 
     let (mut out, is_utc) = (String::new(), time.offset().local_minus_utc() == 0);
     for element in elements(layout) {
+        check_deadline()?;
         match element {
             Element::Offset(_, true) if is_utc => out.push('Z'),
             Element::Field(specifier) | Element::Offset(specifier, _) => {
