@@ -25,7 +25,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy)]
 pub struct Due {
     /// In milliseconds since the Unix epoch.
-    at_ms: i64,
+    pub at_ms: i64,
     /// How long from now, if the time was given that way.
     delay: Option<Duration>,
 }

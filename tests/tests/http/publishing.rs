@@ -71,6 +71,7 @@ fn wrong_requests_are_refused_with_the_numbers_that_clients_know() {
         ("POST /a", &["Icon: me.png"], "x", 40021),
         ("POST /a", &["Email: a@b"], "x", 40001),
         ("POST /a", &["Delay: soon"], "x", 40004),
+        ("POST /a", &["Delay: 8d", "Filename: a"], "x", 40015),
         ("POST /a", &["Attach: door.jpg"], "x", 40013),
         ("POST /", &[], "{", 40024),
         ("POST /", &[], r#"{"topic":"a","priority":"5"}"#, 40024),

@@ -12,6 +12,7 @@ use super::request::{Request, MAX_HEAD};
 use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
 use super::session::{Session, Site};
 use super::{metrics, openapi, web};
+use crate::engine::attachments::RETENTION_MS;
 use crate::net::connection::{answered, Protocol};
 use crate::operations::{self, Asker, Call, Outcome, Slow};
 use crate::rt;
@@ -382,6 +383,12 @@ impl Session {
         let reach = if is_transient { Reach::Live } else { Reach::Cluster };
         let mut file = None;
         if let Some(name) = &filename {
+            if due.as_ref().is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS) {
+                return Err(Problem::new(
+                    40015,
+                    "the file would expire before the message is published; files last 7 days",
+                ));
+            }
             let grant = self.site.server.authorize(&self.caller, &channel, Now::read())?;
             let message_bytes = text.len() + headers.bytes();
             let new = NewFile { name, kind: Kind::Channel, subject: grant.name(), message_bytes };
