@@ -103,6 +103,14 @@ fn what_arrives_together_over_a_websocket_is_answered_in_its_order() {
 }
 
 #[test]
+fn a_blank_message_is_ignored_like_a_blank_line() {
+    let hub = Hub::start();
+    let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
+    socket.send([frame(1, ""), frame(1, " \r\n"), frame(1, r#"{"op":"ping","id":1}"#)].concat());
+    assert_eq!(object(&mut socket)["re"], 1);
+}
+
+#[test]
 fn a_stopping_hub_sends_no_close_frame_to_ntfy_clients() {
     let hub = Hub::start();
     let mut socket = hub.stream("/ops/ws", &HANDSHAKE);

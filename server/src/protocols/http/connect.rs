@@ -143,6 +143,10 @@ impl Connect {
             return self.waiting.extend_from_slice(message);
         }
         let message = message.trim_ascii_start();
+        // Clients answer heartbeats with a blank message. It is not passed on: as a first line, it would select the text encoding.
+        if message.is_empty() {
+            return;
+        }
         if !message.starts_with(b"{") {
             self.run(batch);
             let message = r#"a message is one JSON object, such as {"op":"help","id":1}"#;
