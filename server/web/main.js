@@ -188,6 +188,7 @@ class App {
     try {
       const { messages, truncated } = await command("history", { channel: `#${title(talk.key)}`, limit });
       this.state.history(talk, messages);
+      if (truncated && !messages.length) this.state.remark(talk, "Earlier messages are too large to load right now.", Date.now());
       talk.asked = limit;
       talk.isComplete = messages.length < limit || limit === MOST || truncated;
     } catch (error) {

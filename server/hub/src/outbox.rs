@@ -308,6 +308,12 @@ impl Outbox {
         (left / 2).min(queue.max / 4).min(memory::share() / 2)
     }
 
+    /// Returns how many bytes a reply that cannot be split may have. An eighth of the limit stays free for other output.
+    pub fn room_for_one(&self) -> usize {
+        let queue = self.queue.lock();
+        (queue.max.min(memory::share()) / 8 * 7).saturating_sub(queue.length + queue.in_flight)
+    }
+
     /// Whether a command that sends much should wait: the queue has a quarter of its limit, or half of its share of memory.
     pub fn is_filling(&self) -> bool {
         let queue = self.queue.lock();

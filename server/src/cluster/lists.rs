@@ -17,6 +17,7 @@ use hubbub_shared::reply::{
     ChannelInfo, ChannelsReply, ClientInfo, ClientsReply, HistoryReply, Reply, ServiceInfo, ServicesReply,
 };
 use serde::de::DeserializeOwned;
+use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -483,6 +484,10 @@ pub trait Merge: DeserializeOwned + Send + 'static {
     fn merge(&mut self, other: Self);
     /// Leaves out what the caller may not read.
     fn retain(&mut self, may: &May<'_>);
+    /// Returns the bytes of a row that is worth sending even if it alone exceeds the byte limit of a list.
+    fn min_bytes(&self) -> usize {
+        0
+    }
     /// Sorts the rows and cuts them to the limits on number and bytes.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>);
     /// Converts the list to a reply.
@@ -552,6 +557,11 @@ impl Merge for ChannelsReply {
     }
 }
 
+/// Orders messages by id, and those without one by time.
+fn chronological(a: &Message, b: &Message) -> Ordering {
+    (a.id, &a.at, &a.origin, a.seq).cmp(&(b.id, &b.at, &b.origin, b.seq))
+}
+
 impl Merge for HistoryReply {
     fn merge(&mut self, other: Self) {
         self.truncated |= other.truncated;
@@ -561,9 +571,13 @@ impl Merge for HistoryReply {
     /// Whoever may read the channel may read all of it.
     fn retain(&mut self, _: &May<'_>) {}
 
-    /// Sorts by id, and messages without one by time.
+    /// Returns the size of the newest message.
+    fn min_bytes(&self) -> usize {
+        self.messages.iter().max_by(|a, b| chronological(a, b)).map_or(0, message_bytes)
+    }
+
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
-        self.messages.sort_by(|a, b| (b.id, &b.at, &b.origin, b.seq).cmp(&(a.id, &a.at, &a.origin, a.seq)));
+        self.messages.sort_by(|a, b| chronological(b, a));
         // A message may be in memory and on disk.
         self.messages.dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
         let wanted = self.messages.len().min(limit);

@@ -460,7 +460,9 @@ pub(super) fn gather_with<L: Merge + Default>(
             (list, _) => {
                 let mut list = list.unwrap_or_default();
                 adjust(&mut list);
-                let room = client.map_or(usize::MAX, |client| client.outbox.room());
+                let room = client.map_or(usize::MAX, |client| {
+                    client.outbox.room().max(list.min_bytes().min(client.outbox.room_for_one()))
+                });
                 list.finish(limit, room, from.missing);
                 Ok(list.reply())
             }

@@ -1,6 +1,7 @@
-//! Rows that the caller may not see count towards no limit, on its own server or on another one.
+//! The limits of lists hide nothing that the caller needs, on its own server or on another one.
 
 use hubbub_tests::{wait, Cluster, Encoding};
+use serde_json::json;
 
 #[test]
 fn lists_are_filtered_before_they_are_truncated() {
@@ -52,6 +53,37 @@ fn lists_are_filtered_before_they_are_truncated() {
                 assert!(text.contains("shown") && !text.contains("hidden"), "{list}: {text}");
                 assert_ne!(reply["truncated"], true, "{list}");
             }
+        }
+    }
+}
+
+#[test]
+fn history_returns_a_message_that_exceeds_the_limit_of_a_list() {
+    let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
+    let cluster = Cluster::with(2, move |_, builder| builder.args(limits));
+    cluster.wait_joined();
+    let payloads = ["a", "b"].map(|letter| letter.repeat(16_200));
+    let mut publisher = cluster.hub(0).client(Encoding::Json);
+    let ids = payloads.each_ref().map(|data| {
+        publisher.ask_object(json!({"op": "publish", "channel": "big", "data": data})).json()["id"].clone()
+    });
+    let first = ids[0].as_str().unwrap();
+
+    for hub in cluster.hubs() {
+        let mut client = hub.client(Encoding::Json);
+        for (arguments, expected, truncated) in [
+            (String::new(), 1, true),
+            (format!("since={first}"), 1, false),
+            ("after=0".to_owned(), 0, false),
+            (format!("after={first}"), 1, false),
+        ] {
+            let reply = wait::until("both servers to answer", || {
+                let reply = client.ask(&format!("history big {arguments}"));
+                Some(reply.json().clone()).filter(|reply| reply["missing"][0].is_null())
+            });
+            assert_eq!(reply["messages"].as_array().unwrap().len(), 1, "{arguments}");
+            assert_eq!(reply["messages"][0]["data"], payloads[expected], "{arguments}");
+            assert_eq!(reply["truncated"] == true, truncated, "{arguments}");
         }
     }
 }
