@@ -115,7 +115,7 @@ fn a_command_and_a_reader_get_what_a_notification_has() {
     });
     bob.ask_object(json!({"op": "publish", "channel": "ops", "data": "disk full", "headers": headers})).ok();
     assert_eq!(program.must_line(), "5 db1|disk,eu-1|https://db1|https://hub/file/1");
-    assert_eq!(reader.must_line(), "[ops] bob: db1: disk full");
+    assert_eq!(reader.must_line(), "[ops] bob: db1: disk full df.txt https://hub/file/1");
     bob.ask("publish ops hello").ok();
     assert_eq!(program.must_line(), "3 |||");
     assert_eq!(reader.must_line(), "[ops] bob: hello");

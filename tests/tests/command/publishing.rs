@@ -28,6 +28,24 @@ fn one_message_is_told_with_its_place() {
 }
 
 #[test]
+fn an_attachment_is_shown_with_its_name_and_url() {
+    let hub = Hub::start();
+    for (args, name, before_url) in
+        [(&["big", "--filename", "f.txt"][..], "f.txt", "big f.txt"), (&[], "stdin", "ann: stdin")]
+    {
+        let mut program =
+            Program::hubbub(&hub, [&["--name", "ann", "pub", "ops", "--file", "-"], args].concat());
+        program.feed("content");
+        let done = program.finish();
+        let (_, url) = done.ok().trim_end().split_once(&format!("\nattached {name}: ")).unwrap();
+        let history = hubbub(&hub, ["history", "ops", "1"]);
+        assert!(history.ok().ends_with(&format!(" {before_url} {url}\n")), "{history:?}");
+        let path = &url[url.find("/file/").unwrap()..];
+        assert_eq!(hub.http(&format!("GET {path}"), &[], "").body, "content");
+    }
+}
+
+#[test]
 fn a_notification_has_a_title_a_priority_tags_and_links() {
     let hub = Hub::start();
     let (mut reader, mut person) = (hub.client(Encoding::Json), hub.client(Encoding::Text));

@@ -51,7 +51,7 @@ fn long_help() -> String {
 pub enum Command {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
-    Pub(publish::PubArgs),
+    Pub(Box<publish::PubArgs>),
     /// Print messages as they arrive, or run a command for each
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
@@ -269,7 +269,7 @@ async fn run_with(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         return Err(Failure::local("--plain is for the terminal, without a command"));
     }
     match command {
-        Command::Pub(args) => publish::run(globals, args).await,
+        Command::Pub(args) => publish::run(globals, *args).await,
         Command::Sub(args) => subscribe::run(globals, args).await,
         Command::Msg(args) => message::msg(globals, args).await,
         Command::Request(args) => message::request(globals, args).await,

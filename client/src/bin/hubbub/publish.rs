@@ -20,8 +20,9 @@ use chrono::Utc;
 use clap::builder::TypedValueParser;
 use clap::Args;
 use futures::FutureExt;
+use hubbub_shared::encoding::escape::shown;
 use hubbub_shared::limits::MAX_FILE;
-use hubbub_shared::notification::{self, PRIORITIES};
+use hubbub_shared::notification::{self, Attachment, PRIORITIES};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::fs::File;
@@ -61,9 +62,12 @@ pub struct PubArgs {
     /// Add a header; can be repeated
     #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| header(&text)))]
     headers: Vec<(String, String)>,
-    /// Attach a file. Without TEXT, the message is its name
+    /// Attach a file; `-` reads it from standard input. Without TEXT, the message is its name
     #[arg(long, value_name = "PATH")]
     file: Option<PathBuf>,
+    /// The name of the attached file [default: the last part of PATH, or stdin]
+    #[arg(long, value_name = "NAME", requires = "file")]
+    filename: Option<String>,
     /// The channel for replies
     #[arg(long, value_name = "CHANNEL")]
     reply: Option<String>,
@@ -176,23 +180,30 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     }
     let text = match (args.text.as_slice(), &args.file) {
         ([], None) => whole_stdin()?,
-        ([], Some(path)) if globals.json => serde_json::json!(file_name(path)).to_string(),
-        ([], Some(path)) => file_name(path),
+        ([], Some(path)) if globals.json => serde_json::json!(file_name(&args, path)).to_string(),
+        ([], Some(path)) => file_name(&args, path),
         (words, _) => words.join(" "),
     };
     publish_text(globals, args, &text, expand).await
 }
 
-fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+fn file_name(args: &PubArgs, path: &Path) -> String {
+    match &args.filename {
+        Some(name) => name.clone(),
+        None if path == Path::new("-") => "stdin".to_owned(),
+        None => path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    }
 }
 
-/// Stores a file on the hub, and returns the value of the `attachment` header.
-async fn upload(globals: &Globals, channel: &str, path: &Path) -> Result<String, Failure> {
-    let mut content = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_FILE as u64 + 1).read_to_end(&mut content))
-        .map_err(|why| Failure::local(format!("cannot read {}: {why}", path.display())))?;
+/// Stores a file on the hub.
+async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
+    let (mut content, limit) = (Vec::new(), MAX_FILE as u64 + 1);
+    let read = if path == Path::new("-") {
+        std::io::stdin().take(limit).read_to_end(&mut content)
+    } else {
+        File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content))
+    };
+    read.map_err(|why| Failure::local(format!("cannot read {}: {why}", path.display())))?;
     if content.len() > MAX_FILE {
         return Err(Failure::local(format!(
             "{} is too large: a file may have {} MiB",
@@ -202,9 +213,9 @@ async fn upload(globals: &Globals, channel: &str, path: &Path) -> Result<String,
     }
 
     let client = Link::open(globals).await?.client;
-    let attachment = client.upload(channel, &file_name(path), &content).await?;
+    let attachment = client.upload(&args.channel, &file_name(args, path), &content).await?;
     let _ = client.close().await;
-    Ok(serde_json::json!(attachment).to_string())
+    Ok(attachment)
 }
 
 /// Standard input as one message, without the line end that `echo` and editors leave.
@@ -221,16 +232,31 @@ fn whole_stdin() -> Result<String, Failure> {
 }
 
 async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
-    let count = args.count.map_or(1, NonZeroU64::get);
     // What is wrong with the text is found before anybody is connected to.
     let check = if expand { template::expand(text, &scene(1)) } else { text.to_owned() };
     let data = payload(&check, globals.json).map_err(|e| not_json("the message", &e))?;
-    if let Some(path) = &args.file {
-        let attachment = upload(globals, &args.channel, path).await?;
-        args.headers.push(("attachment".to_owned(), attachment));
-    }
+    let Some(path) = &args.file else { return send(globals, &args, text, data, expand).await };
 
-    let args = &args;
+    let file = upload(globals, &args, path).await?;
+    args.headers.push(("attachment".to_owned(), serde_json::json!(file).to_string()));
+    send(globals, &args, text, data, expand).await?;
+    if !args.quiet && !globals.json {
+        let mut out = Output::new();
+        out.text(&format!("attached {}: {}\n", shown(&file.name), shown(&file.url)))?;
+        out.flush()?;
+    }
+    Ok(())
+}
+
+/// Publishes or schedules `text`. `data` is the payload of its first message.
+async fn send(
+    globals: &Globals,
+    args: &PubArgs,
+    text: &str,
+    data: Outgoing<'_>,
+    expand: bool,
+) -> Result<(), Failure> {
+    let count = args.count.map_or(1, NonZeroU64::get);
     if let Some(when) = args.at.clone().or(args.after.map(When::In)) {
         let headers = if expand { filled(&args.headers, &scene(1)) } else { args.headers.clone() };
         let later = Later::new(

@@ -4,10 +4,12 @@
 use crate::output::{push_json, push_payload, Form};
 use crate::style::Style;
 use crate::table::{lasted, Side, Table};
+use crate::units;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_shared::encoding::escape::{push_shown, shown};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::quoted_list;
+use hubbub_shared::notification::Attachment;
 use hubbub_shared::reply::{ClientInfo, PublishedReply, ServerInfo};
 
 /// `1 message`, `2 messages`.
@@ -41,11 +43,35 @@ pub fn push_message(message: &Message, form: Form, style: Style, out: &mut Vec<u
                 push_shown(&title, out);
                 out.extend_from_slice(b": ");
             }
-            push_payload(&message.data, form, out);
+            match binary_summary(message) {
+                Some(summary) => out.extend_from_slice(summary.as_bytes()),
+                None => push_payload(&message.data, form, out),
+            }
+            if let Some(file) = &shown.attachment {
+                push_shown(&attachment(file, message), out);
+            }
             out.extend_from_slice(end.as_bytes());
         }
     }
     out.push(b'\n');
+}
+
+/// Returns the text that follows a message's payload for its attached file: the name and the URL, each after a space.
+pub fn attachment(file: &Attachment, message: &Message) -> String {
+    match json::string(message.data.get()) {
+        // A file without a text has its name as the text.
+        Some(text) if text == file.name => format!(" {}", file.url),
+        _ => format!(" {} {}", file.name, file.url),
+    }
+}
+
+/// Returns the text that replaces a binary payload, such as `(binary, 900 kB)`, or `None` for any other payload.
+pub fn binary_summary(message: &Message) -> Option<String> {
+    if !message.headers.is_base64() {
+        return None;
+    }
+    let digits = json::string(message.data.get())?.trim_end_matches('=').len();
+    Some(format!("(binary, {})", units::bytes(digits as u64 * 3 / 4)))
 }
 
 /// An event as the text that follows `* ` or, for direct messages, stands alone. `None` for what
@@ -215,6 +241,20 @@ mod tests {
                 "\n"
             )
         );
+    }
+
+    #[test]
+    fn a_binary_payload_is_summarized_only_for_people() {
+        let message: Message = serde_json::from_value(json!({
+            "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "/9j/4A==",
+            "headers": {"encoding": "base64"},
+        }))
+        .expect("a message");
+        for (form, line) in [(Form::People, "[cam] bob: (binary, 4 B)\n"), (Form::Raw, "/9j/4A==\n")] {
+            let mut out = Vec::new();
+            push_message(&message, form, Style::PLAIN, &mut out);
+            assert_eq!(String::from_utf8_lossy(&out), line);
+        }
     }
 
     #[test]

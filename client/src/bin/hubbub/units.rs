@@ -64,6 +64,15 @@ pub fn grouped(number: u64) -> String {
     out
 }
 
+/// Formats a size with a decimal prefix: `12 B`, `900 kB`, `2.4 MB`.
+pub fn bytes(count: u64) -> String {
+    match count {
+        0..1_000 => format!("{count} B"),
+        1_000..1_000_000 => format!("{} kB", count / 1_000),
+        _ => format!("{:.1} MB", count as f64 / 1e6),
+    }
+}
+
 /// A length of time in the unit that suits it.
 pub fn short(time: Duration) -> String {
     match time.as_micros() {

@@ -2,11 +2,12 @@
 //! turns them into rows.
 
 use super::json::{self, Marked};
+use crate::show;
 use hubbub_client::Message;
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::notification::DEFAULT_PRIORITY;
-use serde_json::value::RawValue;
+use serde_json::value::{to_raw_value, RawValue};
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -130,18 +131,15 @@ impl Said {
         let shown = message.notification();
         let before = shown.title.map(|title| format!("{}: ", start(&title))).unwrap_or_default();
         let tags = shown.tags.iter().map(|tag| format!(" #{tag}"));
-        let file = shown.attachment.iter().map(|file| match wire::string(message.data.get()) {
-            // A file without a text has its name as the text.
-            Some(text) if text == file.name => format!(" {}", file.url),
-            _ => format!(" {} {}", file.name, file.url),
-        });
+        let file = shown.attachment.iter().map(|file| show::attachment(file, &message));
         let after: String = tags.chain(file).chain(shown.click.map(|url| format!(" {url}"))).collect();
+        let summary = show::binary_summary(&message).and_then(|text| to_raw_value(&text).ok());
         Said {
             priority: shown.priority.unwrap_or(DEFAULT_PRIORITY),
             before: before.into(),
             after: start(&after).into(),
             stamp: (message.seq != TRANSIENT_SEQ).then(|| (message.origin.into(), message.seq)),
-            ..Said::new(message.from, message.data)
+            ..Said::new(message.from, summary.unwrap_or(message.data))
         }
     }
 
