@@ -32,7 +32,8 @@ export function welcome(app) {
   const { hostname, host, protocol } = location;
   const port = me.servers[0]?.split(":").at(-1) ?? "7411";
   const isHere = /^(localhost|127\.0\.0\.1|\[::1\])$/.test(hostname);
-  const server = isHere && port === "7411" ? "" : `--server ${protocol === "https:" ? "tls://" : ""}${hostname}:${port} `;
+  const forShell = (word) => (/^[\p{L}\p{N}_~.:=+@%/-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+  const server = isHere && protocol === "http:" && port === "7411" ? "" : `--server ${forShell(location.origin)} `;
   const address = protocol === "https:" ? location.origin : host;
   const command = (program, text, ...about) => {
     const copy = ({ target }) => navigator.clipboard.writeText(text).then(() => (target.textContent = "Copied"));
@@ -41,7 +42,6 @@ export function welcome(app) {
         ["div", { class: "cmd" }, ["code", {}, text], ["button", { class: "quiet", onclick: copy }, "Copy"]], ["p", {}, ...about]]);
   };
   const code = (text) => ["code", {}, text];
-  const forShell = (word) => (/^[\p{L}\p{N}_~.:=+@%/-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
   const path = name.replace(/[ %/]/g, encodeURIComponent);
   return [
     el("li", { class: "msg" }, ["div", { class: "what" }, ["h2", {}, "Say the first word"],
