@@ -3,7 +3,7 @@
 
 import { $, el, fill, icon } from "./dom.js";
 import { message } from "./message.js";
-import { sanitizePayload } from "./sanitize.js";
+import { sanitize } from "./sanitize.js";
 import { layout, place } from "./state.js";
 import { clock, count, duration, line } from "./text.js";
 
@@ -210,7 +210,7 @@ export const scheduled = (list, isOwn, change, cancel) => (list.length ? [
   el("li", { class: "rule" }, ["span", {}, list.length > MAX_SCHEDULED ? `Later: ${MAX_SCHEDULED} of ${list.length}, /schedules lists more` : "Later"]),
   ...list.toSorted((a, b) => isOwn(b) - isOwn(a)).slice(0, MAX_SCHEDULED).map((one) => el("li", { class: "msg later", tabindex: "-1" },
     ["span", { class: "who" }, one.from], icon("clock", "Scheduled", "mark"),
-    ["div", { class: "what" }, line(sanitizePayload(one.data), 200), isOwn(one) && ["span", { class: "doing" },
+    ["div", { class: "what" }, line(sanitize(one).data, 200), isOwn(one) && ["span", { class: "doing" },
       ["button", { class: "quiet", onclick: () => change(one) }, "Change"],
       ["button", { class: "quiet", onclick: () => cancel(one) }, "Cancel"]]],
     ["time", { datetime: one.at }, clock(one.at)])),

@@ -1,7 +1,7 @@
 // The trust boundary for message content. The hub forwards payloads and headers unchecked; `sanitize` turns them into bounded
 // values of known types before they enter the state. Invalid headers are dropped. No other module parses a header.
 
-import { line, truncate } from "./text.js";
+import { bytes, line, truncate } from "./text.js";
 
 /** Characters of a payload that are retained: twice the longest text that HTTP accepts. */
 export const MAX_TEXT = 64 << 10;
@@ -86,12 +86,18 @@ export function sanitizePayload(data = "") {
   return text.length > MAX_TEXT ? truncate(text, MAX_TEXT, "… (truncated)") : data;
 }
 
+/** Returns the text that replaces a binary payload. */
+function summarize(base64) {
+  const padding = base64.endsWith("==") ? 2 : Number(base64.endsWith("="));
+  return `(binary, ${bytes(Math.floor(((base64.length - padding) * 3) / 4))})`;
+}
+
 /** Returns a message's bounded payload and parsed headers. Every header is present in the result. Never throws. */
 export function sanitize({ data, headers }) {
   const header = (name) => string(headers?.[name]);
   const actions = parseJson(header("actions"));
   return {
-    data: sanitizePayload(data),
+    data: header("encoding") === "base64" && string(data) ? summarize(data) : sanitizePayload(data),
     headers: {
       title: line(header("title"), MAX_TITLE),
       priority: PRIORITIES.get(header("priority").toLowerCase()) ?? 3,

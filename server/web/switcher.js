@@ -4,7 +4,7 @@
 import { Choices } from "./choices.js";
 import { $, dialog } from "./dom.js";
 import { kind, title } from "./state.js";
-import { fit } from "./text.js";
+import { fit, hasNameCharacters } from "./text.js";
 
 const MOST = 12;
 
@@ -44,7 +44,8 @@ export class Switcher {
     const fits = options.map((one) => [fit(one.label, wanted), one])
       .filter(([how, one]) => how >= 0 && (typed[0] !== "@" || one.key?.[0] === "@"))
       .sort(([a], [b]) => a - b).map(([, one]) => one).slice(0, MOST);
-    const isNew = (typed[0] === "@" ? /^\S+$/ : /^\S(.*\S)?$/).test(wanted) && !options.some(({ key, label }) => key && label === wanted);
+    const isName = typed[0] === "@" ? /^\S+$/.test(wanted) : wanted[0] !== " " && hasNameCharacters(wanted);
+    const isNew = isName && !options.some(({ key, label }) => key && label === wanted);
     if (isNew) fits.push(option(typed, typed[0] === "@" ? "write to" : "join or create"));
     this.choices.show(fits);
   }

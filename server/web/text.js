@@ -59,9 +59,25 @@ export function split(name) {
   return [name.slice(0, dot), name.slice(dot)];
 }
 
-/** How well a name fits the letters typed: the lower the better, -1 if they are not in it in this order. */
+/** Decodes the escapes of a channel name: `a%2C b` stands for `a, b`. Malformed ones stay. */
+export const decodeName = (name) => name.replace(/(%[\da-f]{2})+/gi, (escapes) => {
+  try {
+    return decodeURIComponent(escapes);
+  } catch {
+    return escapes;
+  }
+});
+
+/** Whether a text has only characters that a channel name or a pattern may have without an escape. */
+export const hasNameCharacters = (text) => /^[\w+=@:/~!&'()%$*>. \u{80}-\u{10ffff}-]+$/u.test(text);
+
+/** How well a name or its decoded form fits the letters typed: the lower the better, -1 if they are not in it in this order. */
 export function fit(name, typed) {
-  const [where, what] = [name.toLowerCase(), typed.toLowerCase()];
+  const ranks = [name, decodeName(name)].map((form) => rank(form.toLowerCase(), typed.toLowerCase())).filter((how) => how >= 0);
+  return ranks.length ? Math.min(...ranks) : -1;
+}
+
+function rank(where, what) {
   const whole = where.indexOf(what);
   if (whole >= 0) return whole === 0 || /\W/.test(where[whole - 1]) ? 0 : 1;
   let at = -1;

@@ -32,6 +32,11 @@ test("fields of the wrong type get their defaults", () => {
   }
 });
 
+test("a binary payload is summarized", () => {
+  const shown = (data) => sanitize({ data, headers: { encoding: "base64" } }).data;
+  assert.deepEqual(["/9j/4A==", "A".repeat(1_200_000), { a: 1 }].map(shown), ["(binary, 4 B)", "(binary, 900 kB)", { a: 1 }]);
+});
+
 test("payloads and headers are bounded", () => {
   const long = "a,".repeat(500_000);
   const headers = { title: long, tags: long, sequence: long, click: `${HUB}/${long}` };

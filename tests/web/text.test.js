@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { signs } from "../../server/web/emoji.js";
 import { anywhere, isMarkdown, markdown, marked, plain, word } from "../../server/web/markdown.js";
-import { bytes, count, duration, fit, split, visible } from "../../server/web/text.js";
+import { bytes, count, duration, fit, split, visible, hasNameCharacters } from "../../server/web/text.js";
 
 const link = (url, text = url) => ["a", { href: url, target: "_blank", rel: "noopener noreferrer" }, text];
 
@@ -66,4 +66,10 @@ test("tags that are names of emoji are shown as such, and others stay words", ()
   assert.deepEqual(signs("warning, ci,+1"), ["⚠️ 👍 ", ["ci"]]);
   assert.deepEqual(signs("constructor, Warning"), ["", ["constructor", "Warning"]]);
   assert.deepEqual(signs(undefined), ["", []]);
+});
+
+test("a name is found as it is spelled and as it is decoded", () => {
+  const name = "zigbee2mqtt.Датчик №2%2C спальня.%FF";
+  assert.deepEqual(["датчик №2, сп", "датчик №2%2c", "датчик;"].map((typed) => fit(name, typed)), [0, 0, -1]);
+  assert.deepEqual([name, "alerts.>", "a-b_c", "датчик №2, сп", "a?", ""].map(hasNameCharacters), [true, true, true, false, false, false]);
 });
