@@ -202,6 +202,13 @@ async fn handshake(
                 rejected = rejected.or(Refusal::of_closing_line(line));
                 continue;
             }
+            if line.starts_with(b"HTTP/") {
+                let scheme =
+                    if matches!(stream, Stream::Tls(_)) { addresses::HTTPS } else { addresses::HTTP };
+                let authority = addr.strip_prefix(addresses::TLS).unwrap_or(addr);
+                let advice = format!("the server speaks HTTP, as a proxy does; use {scheme}{authority}");
+                return Err(failed(io::Error::new(io::ErrorKind::InvalidData, advice)).into());
+            }
             let incoming = Incoming::parse(line)
                 .map_err(|why| Error::BadReply(format!("{addr} does not answer like a hub: {why}")))?;
             match incoming {

@@ -4,6 +4,8 @@ use crate::authority::Authority;
 use crate::{encrypted, fingerprint, serving};
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hub, Finished, Hub, Program, Terminal};
+use std::io::{self, Write};
+use std::net::TcpListener;
 use std::path::Path;
 
 /// Runs `hubbub --server tls://… args…` with a home folder.
@@ -23,17 +25,17 @@ fn on_a_terminal_it_asks_once_whether_the_fingerprint_is_right() {
     let start =
         || Terminal::builder().server(format!("tls://{}", hub.addr())).home(home.path()).args(PING).start();
     let terminal = start();
-    terminal.sees("Is it right? (yes/no)");
+    terminal.sees("Is the fingerprint right? (yes/no)");
     terminal.sees(&fingerprint(&hub));
     terminal.enters("no");
     terminal.sees("is not accepted");
     let terminal = start();
-    terminal.sees("Is it right? (yes/no)");
+    terminal.sees("Is the fingerprint right? (yes/no)");
     terminal.enters("yes");
     terminal.sees("pong from");
     let again = start();
     again.sees("pong from");
-    again.sees_not("Is it right?");
+    again.sees_not("Is the fingerprint right?");
 }
 
 #[test]
@@ -42,7 +44,7 @@ fn without_a_terminal_it_says_what_would_help() {
     let home = tempfile::tempdir().unwrap();
     let refused = hubbub(home.path(), hub.addr(), PING);
     let right = format!("hubbub --server tls://{} --fingerprint {}", hub.addr(), fingerprint(&hub));
-    assert!(refused.failed(3).contains(&right), "{refused:?}");
+    assert!(refused.failed(3).contains(&right) && refused.stderr.contains("SSL_CERT_FILE"), "{refused:?}");
     hubbub(home.path(), hub.addr(), &["--fingerprint", &fingerprint(&hub), "ping", "--count", "1"]).ok();
     hubbub(home.path(), hub.addr(), PING).ok();
     hubbub(home.path(), hub.addr(), &["pub", "ops", "hello"]).ok();
@@ -87,4 +89,20 @@ fn a_server_without_tls_is_told_apart() {
     let hub = Hub::start();
     let told = hubbub(home.path(), hub.addr(), PING);
     assert!(told.failed(3).contains("does not answer with TLS"), "{told:?}");
+}
+
+#[test]
+fn an_http_server_is_told_apart() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().flatten() {
+            let _ = socket.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            let _ = io::copy(&mut socket, &mut io::sink());
+        }
+    });
+    let mut command = hubbub_command();
+    command.args(["--server", &addr.to_string()]).args(PING);
+    let refused = Program::start(command).finish();
+    assert!(refused.failed(3).contains(&format!("use http://{addr}")), "{refused:?}");
 }

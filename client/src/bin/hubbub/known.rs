@@ -73,17 +73,25 @@ pub fn ask(error: &Error, servers: &str) -> Result<bool, Failure> {
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
+    // A proxy has a certificate of its own, which the hub does not know.
+    let source = if scheme == "https" {
+        "`hubbubd status` shows it on that server; behind a proxy, compare it with the proxy's certificate."
+    } else {
+        "`hubbubd status` shows it on that server."
+    };
+    let authority =
+        "If a private CA has issued the certificate, set SSL_CERT_FILE to the CA's PEM file instead.";
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         let message = format!(
-            "nobody vouches for the certificate of {addr}; its fingerprint is {fingerprint}. If `hubbubd status` \
-             shows the same on that server, accept it with\n  {command}"
+            "nobody vouches for the certificate of {addr}; its fingerprint is {fingerprint}.\n\
+             {source} If it is right, accept it with\n  {command}\n{authority}"
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
     let mut answer = String::new();
     eprint!(
         "You connect to {addr} for the first time. The fingerprint of its certificate is\n  {fingerprint}\n\
-         `hubbubd status` shows it on that server. Is it right? (yes/no) "
+         {source}\n{authority}\nIs the fingerprint right? (yes/no) "
     );
     let _ = io::stderr().flush();
     let read = io::stdin().read_line(&mut answer);
