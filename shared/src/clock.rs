@@ -51,6 +51,13 @@ pub fn read<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz>
     found.ok_or_else(|| format!("there is no {text} in your time zone: clocks are set forward then"))
 }
 
+/// Parses a delay whose numbers may be words, such as `two hours` or `in half an hour`.
+pub fn delay(text: &str) -> Option<std::time::Duration> {
+    let lower = text.to_ascii_lowercase();
+    let words: Vec<&str> = lower.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    read_delay(words.strip_prefix(&["in"]).unwrap_or(&words))?.to_std().ok()
+}
+
 /// Parses a duration whose numbers may be words.
 fn read_delay(words: &[&str]) -> Option<Duration> {
     if words == ["half", "an", "hour"] {

@@ -13,7 +13,7 @@ use crate::output::{Form, Output};
 use crate::schedules::{self, Later, When};
 use crate::show;
 use crate::template::{self, Scene};
-use crate::units::{duration, some_number};
+use crate::units::{delay, duration, some_number};
 use crate::words::free_text;
 use async_io::Timer;
 use chrono::Utc;
@@ -81,8 +81,8 @@ pub struct PubArgs {
     #[arg(long, value_name = "TIME", value_parser = schedules::at, conflicts_with_all = ["count", "interval"])]
     #[arg(group = "later")]
     at: Option<When>,
-    /// Publish it after this time, such as 20m
-    #[arg(long = "in", value_name = "DURATION", value_parser = duration)]
+    /// Publish it after this time, such as 20m or 'two hours'
+    #[arg(long = "in", value_name = "DURATION", value_parser = delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
     /// With --at or --in: replace the message that you scheduled with this key in the channel

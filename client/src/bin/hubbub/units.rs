@@ -1,6 +1,6 @@
 //! How numbers and lengths of time are typed, and how they are printed. Pure; every command uses it.
 
-use hubbub_shared::duration;
+use hubbub_shared::{clock, duration};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -34,6 +34,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         Some(time) => Ok(time),
         None => Err("try 500ms, 5s or 2m, or seconds alone, such as 0.5".into()),
     }
+}
+
+/// Parses a [`duration()`], or one in words: `two hours`.
+pub fn delay(text: &str) -> Result<Duration, String> {
+    duration(text).or_else(|why| clock::delay(text).filter(|delay| *delay <= LONGEST).ok_or(why))
 }
 
 /// A number of things, of which there is one at least.
@@ -99,6 +104,14 @@ mod tests {
             let why = duration(long).expect_err(long);
             assert!(why.contains("try 500ms") && why.contains("ten years"), "{why}");
         }
+    }
+
+    #[test]
+    fn delays_may_be_words() {
+        for text in ["two hours", "In two hours", "an hour and 60 minutes", "2h", "7200"] {
+            assert_eq!(delay(text), Ok(Duration::from_secs(7200)), "{text}");
+        }
+        assert!(["soon", "in", "-1", "eleven years"].iter().all(|text| delay(text).is_err()));
     }
 
     #[test]
