@@ -171,9 +171,9 @@ options! {
     "database" "BOOL" ["true"]
         "Deprecated: false means --store memory";
     "store" "URL" ["hubbub.db"]
-        "The database: hubbub.db, which the servers of one machine share; a PostgreSQL address such as \
-         postgres://hubbub@db.example.org/hubbub, for several machines; or memory, which a restart erases. All users of \
-         this machine can see flags, so a password belongs in the file or the environment";
+        "The database: hubbub.db, the SQLite file in --data-dir, which the servers of one machine share; a PostgreSQL \
+         address such as postgres://hubbub@db.example.org/hubbub, for several machines; or memory, which a restart \
+         erases. All users of this machine can see flags, so a password belongs in the file or the environment";
     "keep" "CHANNEL=TIME" ["none"] (many)
         "Channels whose messages are committed to disk before they are acknowledged, and for how long they are kept, \
          such as alerts.>=30d or audit=forever/1GiB";

@@ -36,7 +36,10 @@ impl FromStr for StoreConfig {
         match text.trim() {
             "hubbub.db" => Ok(StoreConfig::Sqlite),
             "memory" => Ok(StoreConfig::Memory),
-            url => url.parse().map(Box::new).map(StoreConfig::Postgres),
+            url if Address::is_one(url) => url.parse().map(Box::new).map(StoreConfig::Postgres),
+            _ => Err("it must be hubbub.db, memory or like postgres://USER@HOST/DATABASE; \
+                      to move the SQLite file, set --data-dir"
+                .to_owned()),
         }
     }
 }

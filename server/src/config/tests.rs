@@ -181,7 +181,7 @@ fn every_option_reports_errors_from_each_source() {
         // Secrets are never shown, not even invalid ones.
         let shown = match name {
             "cluster-secret" => "a secret of 4 ".into(),
-            "store" => "it must be like postgres://".into(),
+            "store" => "it must be hubbub.db, memory or like postgres://".into(),
             _ => format!("\"{value}\""),
         };
         assert!(told[0].starts_with(&format!("--{name}: {shown}")), "{told:?}");
