@@ -1,7 +1,9 @@
-//! The differential test against the ntfy server. `tests/clients/compare_ntfy.py` has the requests.
+//! The differential test against the ntfy server, and the recipe that imports its messages. `tests/clients/compare_ntfy.py` has
+//! the requests.
 
 use super::{program, python};
-use hubbub_tests::{hub, port, wait, Program};
+use hubbub_tests::{hub, port, wait, Hub, Program};
+use serde_json::Value;
 use std::net::TcpStream;
 
 #[test]
@@ -28,4 +30,45 @@ fn the_hub_differs_from_ntfy_only_as_documented() {
     script.finish().ok();
     let failures: Vec<&str> = lines.iter().map(String::as_str).filter(|line| *line != "ok").collect();
     assert!(failures.is_empty() && lines.len() > 300, "{} cases\n{}", lines.len(), failures.join("\n"));
+}
+
+#[test]
+fn the_import_recipe_keeps_every_field_of_a_notification() {
+    let Some(mut jq) = program("jq") else { return };
+    let recipes = include_str!("../../../docs/recipes.md").split_once("## Moving from ntfy").unwrap().1;
+    let filter = recipes.split_once("jq -c '").unwrap().1.split_once('\'').unwrap().0;
+
+    // A hub stands in for ntfy: the test above shows that their polls are equal.
+    let (old, new) = (Hub::start(), Hub::start());
+    let headers = [
+        "Title: db1",
+        "Priority: 5",
+        "Tags: warning,disk",
+        "Click: https://db1.example/",
+        "Icon: https://db1.example/icon.png",
+        "Attach: https://db1.example/df.txt",
+        "Actions: view, Open, https://db1.example/",
+        "Markdown: yes",
+        "X-Sequence-ID: disk",
+    ];
+    old.http("PUT /ops", &headers, "disk full").ok();
+    old.http("PUT /ops", &[], "plain").ok();
+    let poll = |hub: &Hub| hub.stream("/ops/json?poll=1", &[]).rest_lines();
+
+    jq.args(["-c", filter]);
+    let mut jq = Program::start(jq);
+    jq.feed(poll(&old).join("\n") + "\n");
+    let mut import =
+        Program::hubbub(&new, ["import".as_ref(), "--data-dir".as_ref(), new.data_dir().as_os_str()]);
+    import.feed(jq.finish().ok());
+    import.finish().ok();
+
+    let without_id = |line: &String| {
+        let mut event: Value = serde_json::from_str(line).unwrap();
+        event["id"].take();
+        event
+    };
+    let [before, after] = [&old, &new].map(|hub| poll(hub).iter().map(without_id).collect::<Vec<_>>());
+    assert_eq!(before.len(), 2);
+    assert_eq!(after, before);
 }
