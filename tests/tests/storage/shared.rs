@@ -55,6 +55,7 @@ fn hubbubd(args: &[&str], home: &Path) -> Finished {
 #[test]
 fn a_transient_message_reaches_live_subscribers_and_is_stored_nowhere() {
     let cluster = Cluster::with(2, |_, hub| hub.args(["--keep", "kept=1d"]));
+    cluster.wait_joined();
     let (here, there) = (cluster.hub(0), cluster.hub(1));
     for channel in ["chat", "kept"] {
         let mut worker = here.operator();
@@ -79,7 +80,7 @@ fn a_transient_message_reaches_live_subscribers_and_is_stored_nowhere() {
                     .unwrap()
                     .to_owned(),
             );
-            let events = subscribers.each_mut().map(Client::event);
+            let events = subscribers.each_mut().map(Client::message);
             assert!(events.iter().all(|event| event.get("data") == text), "{events:?}");
             numbers.push(events[1].get("seq").as_u64().unwrap());
             let message = present.message();
