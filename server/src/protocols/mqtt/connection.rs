@@ -342,7 +342,7 @@ impl Connection {
     /// Submits the changes of the session. The answers wait until they are committed.
     fn save(&mut self, batch: &Batch) {
         if self.request.is_some() && self.answers.is_empty() {
-            // Every server reads the whole session after each commit, so a packet's filters are saved together.
+            // Each commit costs an fsync and a refresh on every server, so a packet's filters are saved together.
             return;
         }
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
