@@ -118,6 +118,10 @@ fn clients_connect_over_a_websocket_and_with_the_tls_handshake_first() {
     let data = tempfile::tempdir().unwrap();
     let hub =
         hub::builder().args(PORTS).args(["--tls", "self-signed,nats-first"]).data_dir(data.path()).start();
+    let mut plaintext = Socket::connect(hub.port("nats"));
+    plaintext.send("CONNECT {}\r\nPING\r\n");
+    assert_eq!(plaintext.line(), None);
+
     let ports = [hub.addr(), hub.port("nats")].map(|addr| addr.port().to_string());
     let certificate = data.path().join("tls-cert.pem");
     if let Some(script) = python("nats_transports.py", &[&ports[0], &ports[1], certificate.to_str().unwrap()])

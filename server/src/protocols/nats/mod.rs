@@ -286,7 +286,14 @@ fn is_subject(subject: &str) -> bool {
 impl Protocol for Connection {
     fn on_data(&mut self, batch: &mut Batch, input: Input<'_>) -> usize {
         let (unread, server, mut used) = (input.unread(), self.nats.server.clone(), 0);
-        if std::mem::take(&mut self.awaits_tls) {
+        if self.awaits_tls {
+            if !self.client.stream().is_some_and(|stream| stream.is_encrypted()) {
+                if !unread.is_empty() {
+                    server.hub.close(&self.client, Farewell::Left("no TLS handshake came first"), batch);
+                }
+                return unread.len();
+            }
+            self.awaits_tls = false;
             self.nats.tell(&self.client, batch);
         }
         self.caller.refresh();
