@@ -186,6 +186,21 @@ fn fail_inserts(disk: &Disk, table: &str) {
 }
 
 #[test]
+fn a_will_is_published_if_its_session_cannot_be_resumed() {
+    for delay_s in [0, 1] {
+        let disk = Store::Sqlite.disk().unwrap();
+        let hub = disk.hub().start();
+        let (mut watcher, device) = (client(&hub), Connect { will: Some(("state", delay_s)), ..APP });
+        watcher.subscribe("state", 0);
+        let _old = device.to(&hub);
+
+        fail_inserts(&disk, "mqtt_session");
+        assert_eq!(device.to(&hub).code, REFUSED);
+        assert_eq!(watcher.take(), "state gone");
+    }
+}
+
+#[test]
 fn a_refused_message_leaves_the_retained_one_unchanged() {
     for (topic, table, payload) in [
         ("live", "mqtt_retained", "new"),

@@ -120,7 +120,7 @@ impl Connecting {
         let key = Key::new(&caller.principal().namespace(), &client_id);
         let window = number(RECEIVE_MAXIMUM).unwrap_or(WINDOW).min(WINDOW) as usize;
         let max_packet = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize);
-        let request = Request {
+        let mut request = Request {
             link: Link::new(&client, self.wire, window, max_packet),
             client: client.clone(),
             key,
@@ -128,8 +128,9 @@ impl Connecting {
             is_clean: connect.is_clean,
             expiry_s: self.wanted_expiry_s(connect).min(MAX_SESSION_EXPIRY_S),
             will,
+            replaced: None,
         };
-        if !self.mqtt.admit(&request, batch)? {
+        if !self.mqtt.admit(&mut request, batch)? {
             return Ok(Some(self.mqtt.open_clean(request, batch)));
         }
 

@@ -11,7 +11,7 @@ use super::filter::{Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
 use super::message::{self, Delivery, Terms};
 use super::packet::PUBREL;
 use super::queue::{Acked, Entry, EntryId, Queue};
-use super::record::{Key, Will};
+use super::record::{Key, PendingWill, Will};
 use super::write::Wire;
 use crate::access::ReadFilter;
 use crate::operations::{Caller, Server};
@@ -275,6 +275,17 @@ impl Session {
             if self.is_deliverable(&entry, link.login.as_deref(), batch) {
                 self.write((link.wire, link.max_packet), entry.delivery, channel, &draft.item(), batch);
             }
+        }
+    }
+
+    /// Adds what is needed to authorize a will after the connection has ended. It locks the client.
+    pub fn pending_will(&self, will: Box<Will>) -> PendingWill {
+        PendingWill {
+            will,
+            name: self.client.name().to_string(),
+            principal: self.client.principal(),
+            ip: Some(self.client.ip()),
+            owner: self.client.tenant().to_string(),
         }
     }
 

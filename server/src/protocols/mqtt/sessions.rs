@@ -90,6 +90,9 @@ pub struct Request {
     pub will: Option<Box<Will>>,
     /// The sending side of the connection.
     pub link: Link,
+    /// Set by [`Mqtt::admit`]: the connection whose session it resumes, and its will. That is published after all if the
+    /// client gets no session.
+    pub replaced: Option<(Arc<Session>, Box<Will>)>,
 }
 
 /// A session that waits for its `CONNACK`.
@@ -184,7 +187,7 @@ impl Mqtt {
     }
 
     /// Authorizes a request, and closes the connection here that has its session. Returns whether it needs the database.
-    pub(super) fn admit(&self, request: &Request, batch: &mut Batch) -> Result<bool, Refusal> {
+    pub(super) fn admit(&self, request: &mut Request, batch: &mut Batch) -> Result<bool, Refusal> {
         let (old, stored) = (self.session(request.key), self.stored(request.key));
         self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
         if request.expiry_s > 0 {
@@ -192,7 +195,8 @@ impl Mqtt {
         }
         if let Some(old) = &old {
             // As with mosquitto, a device that resumes its session was never offline.
-            old.state.lock().will.take_if(|_| old.fence.is_some() && !request.is_clean);
+            let will = old.state.lock().will.take_if(|_| old.fence.is_some() && !request.is_clean);
+            request.replaced = will.map(|will| (old.clone(), will));
             self.take_over(old, batch);
         }
         let was_persistent = stored.is_some() || old.is_some_and(|old| old.fence.is_some());
@@ -208,10 +212,19 @@ impl Mqtt {
     ///
     /// # Errors
     /// `storage` if the database is unavailable, and those of a takeover.
-    pub(super) async fn open_stored(&self, request: Request) -> Result<Opened, Refusal> {
+    pub(super) async fn open_stored(&self, mut request: Request) -> Result<Opened, Refusal> {
         let runtime = self.runtime();
         self.opening.fetch_add(1, Ordering::Relaxed);
-        let opened = self.attach(&request).await.map(|mut attached| {
+        let attached = self.attach(&request).await;
+        if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
+            // Another attempt of the client may have succeeded meanwhile.
+            if self.session(old.key).is_none() {
+                let mut batch = Batch::new(Now::read());
+                self.restore_will(&old, will, &mut batch);
+                let _ = runtime.writer.hand_over(batch);
+            }
+        }
+        let opened = attached.map(|mut attached| {
             let mut batch = Batch::new(Now::read());
             if let Some(will) = attached.will.take().and_then(|will| serde_json::from_str(&will).ok()) {
                 drop(self.publish_will(will, None, &mut batch));
@@ -343,12 +356,14 @@ impl Mqtt {
     }
 
     fn register(&self, request: Request, attached: Attached, batch: &mut Batch) -> Opened {
-        let Request { client, key, expiry_s, will, link, .. } = request;
+        let Request { client, key, expiry_s, will, link, replaced, .. } = request;
         let state = State {
             link: Some(link),
             filters: attached.subscriptions.into_iter().map(Filter::from).collect(),
             received: attached.received.into_iter().collect(),
             expiry_s,
+            // Until the `CONNACK`, the will of the previous connection applies.
+            will: replaced.map(|(_, will)| will),
             ..State::default()
         };
         let session = Arc::new(Session {
@@ -419,29 +434,16 @@ impl Mqtt {
 
     /// Takes the connection from a session, stores what it has not acknowledged, and publishes or schedules its will.
     fn leave(&self, session: &Arc<Session>, batch: &mut Batch) {
-        let (client, now) = (&session.client, batch.now.instant);
-        let will = session.state.lock().will.take();
-        let mut will = will.map(|will| PendingWill {
-            will,
-            name: client.name().to_string(),
-            principal: client.principal(),
-            ip: Some(client.ip()),
-            owner: client.tenant().to_string(),
-        });
-
         if session.fence.is_none() {
             self.queue_redelivery(session.take_redeliverable(), batch);
         }
 
+        let will = session.state.lock().will.take();
+        let mut will = will.map(|will| session.pending_will(will));
         let mut state = session.state.lock();
-        if let (Some(mut link), Some(fence)) = (state.link.take(), session.fence) {
+        if let Some(mut link) = state.link.take() {
             session.push_progress(&mut link, true, batch);
-            let expiry_s = state.expiry_s;
-            let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
-                (pending.will.delay_s, serde_json::to_string(&pending).expect("a will serializes to JSON"))
-            });
-            let detach = Change::Detach { expiry_s, will: delayed };
-            self.buffer.push(Write::Change(session.key, fence, vec![detach], None), now);
+            self.push_detach(session, state.expiry_s, &mut will, batch);
         }
         drop(state);
 
@@ -453,6 +455,25 @@ impl Mqtt {
         if let Some(will) = will {
             drop(self.publish_will(will, None, batch));
         }
+    }
+
+    /// Publishes or schedules the will of a connection that was replaced by one that got no session.
+    fn restore_will(&self, old: &Session, will: Box<Will>, batch: &mut Batch) {
+        let (mut will, expiry_s) = (Some(old.pending_will(will)), old.state.lock().expiry_s);
+        self.push_detach(old, expiry_s, &mut will, batch);
+        if let Some(will) = will {
+            drop(self.publish_will(will, None, batch));
+        }
+    }
+
+    /// Buffers the end of a persistent session's connection. Takes the will if it is delayed.
+    fn push_detach(&self, session: &Session, expiry_s: u32, will: &mut Option<PendingWill>, batch: &Batch) {
+        let Some(fence) = session.fence else { return };
+        let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
+            (pending.will.delay_s, serde_json::to_string(&pending).expect("a will serializes to JSON"))
+        });
+        let detach = Change::Detach { expiry_s, will: delayed };
+        self.buffer.push(Write::Change(session.key, fence, vec![detach], None), batch.now.instant);
     }
 }
 
