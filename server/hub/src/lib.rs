@@ -107,8 +107,8 @@ pub trait Observer: Send + Sync {
 pub trait PublishHook: Send + Sync {
     /// Handles a run that this server has accepted. Returns for how many absent subscribers it is kept.
     fn accepted(&self, run: &Accepted<'_>, batch: &mut Batch) -> u64;
-    /// Handles a run that another server has accepted, and has forwarded for the subscribers in `wanted`.
-    fn forwarded(&self, run: &Accepted<'_>, wanted: Wanted<'_>, batch: &mut Batch);
+    /// Handles a run that another server has accepted, and has forwarded for the subscribers in `wanted`. It may be transient.
+    fn forwarded(&self, run: &Run<'_>, wanted: Wanted<'_>, batch: &mut Batch);
 }
 
 /// The state that all connections of one server share.

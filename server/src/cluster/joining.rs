@@ -11,6 +11,7 @@ use crate::rt::{self, Packets};
 use hubbub_shared::run::RunFile;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -62,6 +63,7 @@ pub async fn linked(shell: &Shell, expected: &[String], config: &ClusterConfig) 
         }
         if rt::before(deadline, changed).await.is_none() {
             log::info!(linked = peers.len(), missing:? = missing; "not all other servers answer yet");
+            shell.servers.has_started_unlinked.store(true, Ordering::Relaxed);
             return;
         }
     }

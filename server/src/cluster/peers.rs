@@ -15,12 +15,9 @@ use crate::services::{Offer, RemoteServer, Services, ASK_SERVER};
 use event_listener::Event;
 use hubbub_hub::block::{Block, Encoded};
 use hubbub_hub::once::Taken;
-use hubbub_hub::{
-    seconds, Accepted, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Wanted,
-};
+use hubbub_hub::{seconds, Batch, Client, Hub, Now, Published, Remote, Run, Share, Stamp, SysEvent, Wanted};
 use hubbub_shared::encoding::Out;
 use hubbub_shared::limits::MAX_LINK_QUEUE;
-use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::{channel_str, client_str, Pattern};
 use hubbub_shared::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
@@ -631,9 +628,8 @@ fn deliver_part(
     };
     let wanted = Wanted { plain: run.plain, groups: &run.groups };
     let delivered = hub.channels.deliver(&arrived, wanted, batch);
-    if let Some(hook) = hub.publish_hook.get().filter(|_| arrived.first_seq != TRANSIENT_SEQ) {
-        let Run { channel, first_id, items, .. } = arrived;
-        hook.forwarded(&Accepted { channel, first_id, items, publisher: None, receipt: None }, wanted, batch);
+    if let Some(hook) = hub.publish_hook.get() {
+        hook.forwarded(&arrived, wanted, batch);
     }
     match delivered {
         Ok(receivers) => {

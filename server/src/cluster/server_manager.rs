@@ -20,6 +20,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
+/// How long after a start without all links there may be servers that gossip does not know yet. A guess.
+const DISCOVERY: Duration = Duration::from_secs(60);
+
 /// What gossip says about another server.
 #[derive(Debug, Clone)]
 pub struct Seen {
@@ -60,6 +63,8 @@ pub struct ServerManager {
     gossip: [AtomicU64; 2],
     /// Whether this server is about to stop and accepts no more clients.
     is_leaving: AtomicBool,
+    /// Whether this server began to serve before it was linked with all that it expected.
+    pub(super) has_started_unlinked: AtomicBool,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -86,6 +91,7 @@ impl ServerManager {
             load: Mutex::default(),
             gossip: Default::default(),
             is_leaving: AtomicBool::new(false),
+            has_started_unlinked: AtomicBool::new(false),
         }
     }
 
@@ -190,6 +196,14 @@ impl ServerManager {
             servers: as_servers(peers),
             look_up: None,
         }
+    }
+
+    /// Returns whether a server may be running whose subscriptions are unknown here. One that is down may only be cut off.
+    pub fn may_lack_servers(&self, now: Now) -> bool {
+        let peers = self.peers.all();
+        let is_known = |id| peers.iter().any(|peer| peer.member.id == id && peer.is_confirmed());
+        self.has_started_unlinked.load(Ordering::Relaxed) && now.since(self.started) < DISCOVERY
+            || self.seen.lock().iter().any(|seen| seen.state != State::Left && !is_known(seen.member.id))
     }
 
     /// The names of the linked servers that are not about to stop.

@@ -15,6 +15,7 @@ use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
 /// The rows in one transaction, at the most, unless one write has more. A guess at some ten milliseconds.
@@ -31,9 +32,21 @@ pub enum Write {
     /// Stores the state of a connection's queue.
     Progress(Fence, Progress),
     /// Queues messages for other members of their shared subscriptions.
-    Redeliver(Vec<Entry>),
+    Redeliver(Redelivery),
     /// Changes a session. If there is a hold, its connection is closed when that fails.
     Change(Key, Fence, Vec<Change>, Option<PendingCommand>),
+}
+
+/// The messages of shared subscriptions that an ended session has left unacknowledged.
+pub struct Redelivery {
+    /// The messages.
+    pub entries: Vec<Entry>,
+    /// The principal of the session, as JSON.
+    pub principal: String,
+    /// The tenant that they are charged to.
+    pub owner: String,
+    /// Set by the commit: how many of them exceeded the quota.
+    pub dropped: AtomicUsize,
 }
 
 /// Consecutive messages of one channel.
@@ -88,7 +101,7 @@ impl Write {
             Write::Progress(_, progress) => {
                 progress.add.len() + progress.update.len() + progress.remove.len()
             }
-            Write::Redeliver(entries) => entries.len(),
+            Write::Redeliver(Redelivery { entries, .. }) => entries.len(),
             Write::Change(_, _, changes, _) => ROWS_PER_CHANGE + changes.len(),
         }
     }
@@ -102,7 +115,7 @@ impl Write {
             Write::Progress(_, progress) => {
                 progress.add.iter().chain(&progress.update).map(Entry::bytes).sum()
             }
-            Write::Redeliver(entries) => entries.iter().map(Entry::bytes).sum(),
+            Write::Redeliver(Redelivery { entries, .. }) => entries.iter().map(Entry::bytes).sum(),
             Write::Change(..) => 0,
         }
     }

@@ -13,8 +13,8 @@ use std::time::Instant;
 pub enum Waiter {
     /// The publisher's connection.
     Publisher(PendingCommand),
-    /// The task that replies to the server that has relayed the run. It receives an item for a refusal.
-    Relay(async_channel::Sender<()>),
+    /// The task that relays or redelivers the run. It receives an item for a refusal.
+    Task(async_channel::Sender<()>),
 }
 
 /// Delays the acknowledgement of a run. Any clone can release it. Dropping the last one without that refuses the run.
@@ -59,7 +59,7 @@ impl Shared {
             Waiter::Publisher(pending) => {
                 pending.fail(&Refusal::new(Code::Storage, "a persistent session could not store the message"))
             }
-            Waiter::Relay(refusals) => drop(refusals.try_send(())),
+            Waiter::Task(refusals) => drop(refusals.try_send(())),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The server that accepts a message looks it up here, and queues it for the sessions that it matches.
 
 use super::filter::{Filter, Parsed};
+use super::queue::Group;
 use super::quota::Usage;
 use super::record::Key;
 use hubbub_hub::quota::Tenant;
@@ -147,8 +148,8 @@ pub struct Target {
     /// The session.
     pub session: Arc<Stored>,
     route: Arc<StoredRoute>,
-    /// The internal name of its group, once it is chosen to receive for that.
-    pub group: Option<Box<str>>,
+    /// Its group, once it is chosen to receive for that.
+    pub group: Option<Box<Group>>,
 }
 
 impl Target {

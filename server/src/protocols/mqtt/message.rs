@@ -10,7 +10,7 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_hub::format::Verbatim;
 use hubbub_hub::{Format, Item, Now};
 use hubbub_shared::encoding::{MessageRef, Out, Payload};
-use hubbub_shared::message::{unpack, Headers, Message};
+use hubbub_shared::message::{unpack, Headers, Message, TRANSIENT_SEQ};
 use hubbub_shared::refusal::Refusal;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -19,6 +19,8 @@ const QOS: &str = "mqtt-qos";
 const RETAIN: &str = "mqtt-retain";
 /// When the message expires, in milliseconds since 1970.
 const EXPIRES: &str = "mqtt-expires";
+/// Marks a redelivery, and counts the members of its shared subscription that were sent it without acknowledging it.
+const ATTEMPTS: &str = "mqtt-attempts";
 /// In Base64.
 const CORRELATION: &str = "mqtt-correlation";
 const IS_UTF8: &str = "mqtt-utf8";
@@ -71,6 +73,11 @@ pub fn expire(draft: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
     }
 }
 
+/// Marks a message as a redelivery after so many failed attempts.
+pub fn set_attempts(draft: &mut Message<'_>, attempts: u8) {
+    draft.headers.set(ATTEMPTS, itoa::Buffer::new().format(attempts));
+}
+
 /// What the headers of a message say about its delivery.
 #[derive(Clone, Copy)]
 pub struct Terms {
@@ -80,13 +87,15 @@ pub struct Terms {
     pub retain: bool,
     /// When it expires, in milliseconds since 1970.
     pub expires_ms: i64,
+    /// For a redelivery, the number of its failed attempts.
+    pub attempts: Option<u8>,
 }
 
 impl Terms {
     /// Reads them.
     #[inline]
     pub fn of(headers: Option<&str>) -> Terms {
-        let mut terms = Terms { qos: 2, retain: false, expires_ms: i64::MAX };
+        let mut terms = Terms { qos: 2, retain: false, expires_ms: i64::MAX, attempts: None };
         let Some(headers) = headers else { return terms };
         match PLAIN.iter().position(|plain| *plain == headers) {
             Some(qos) => terms.qos = qos as u8,
@@ -94,10 +103,17 @@ impl Terms {
                 QOS => terms.qos = value.parse().unwrap_or(2),
                 RETAIN => terms.retain = true,
                 EXPIRES => terms.expires_ms = value.parse().unwrap_or(i64::MAX),
+                ATTEMPTS => terms.attempts = value.parse().ok(),
                 _ => {}
             }),
         }
         terms
+    }
+
+    /// Returns whether no session may store the message with this `seq`. A redelivery has no `seq` either.
+    #[inline]
+    pub fn is_transient(&self, seq: u64) -> bool {
+        seq == TRANSIENT_SEQ && self.attempts.is_none()
     }
 }
 

@@ -3,6 +3,7 @@
 use super::hold::Hold;
 use super::message::Delivery;
 use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
+use super::session::is_live_only;
 use hubbub_hub::Item;
 use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
@@ -16,6 +17,15 @@ const OVERHEAD: usize = 256;
 /// The id of a message and the number of a subscription.
 pub type EntryId = (MessageId, u64);
 
+/// The shared subscription through which a session got a message.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Group {
+    /// Its internal name at that time. That changes with the client's rights.
+    pub name: Box<str>,
+    /// The topic filter, from which the name is derived.
+    pub filter: Box<str>,
+}
+
 /// A message for one subscription.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Entry {
@@ -25,8 +35,8 @@ pub struct Entry {
     pub delivery: Delivery,
     /// Its channel and its content, as long as it may have to be sent.
     pub message: Option<Box<(String, Message<'static>)>>,
-    /// The internal name of its group, if the subscription is shared.
-    pub group: Option<Box<str>>,
+    /// Its group, if the subscription is shared.
+    pub group: Option<Box<Group>>,
     /// Whether the client has it, and only the last step of QoS 2 is left.
     pub is_released: bool,
     /// Whether it is in the session's durable queue, or on its way there.
@@ -55,9 +65,10 @@ impl Entry {
     }
 
     /// Returns the group that gets the message if the session ends now. One with QoS 2 that was sent must not go to another
-    /// member (MQTT 5.0, section 4.8.2).
-    pub fn redelivery_group(&self) -> Option<&str> {
-        self.group.as_deref().filter(|_| self.delivery.qos == 1 || self.delivery.packet == 0)
+    /// member (MQTT 5.0, section 4.8.2), and one for connected clients only is not stored for that.
+    pub fn redelivery_group(&self) -> Option<&Group> {
+        let group = self.group.as_deref().filter(|_| self.delivery.qos == 1 || self.delivery.packet == 0)?;
+        self.message.as_deref().is_some_and(|(channel, _)| !is_live_only(channel)).then_some(group)
     }
 
     /// Releases its [`Hold`].
@@ -69,7 +80,8 @@ impl Entry {
 
     /// Its size.
     pub fn bytes(&self) -> usize {
-        self.message.as_deref().map_or(0, |(channel, draft)| OVERHEAD + channel.len() + draft.bytes())
+        let group = self.group.as_ref().map_or(0, |group| group.name.len() + group.filter.len());
+        self.message.as_deref().map_or(0, |(channel, draft)| OVERHEAD + group + channel.len() + draft.bytes())
     }
 }
 
@@ -205,6 +217,16 @@ mod tests {
     use super::*;
     use hubbub_shared::encoding::Payload;
     use proptest::prelude::*;
+
+    #[test]
+    fn the_events_of_a_server_are_not_redelivered() {
+        let group = Some(Box::new(Group { name: "g".into(), filter: "$share/g/#".into() }));
+        let is_redelivered = |channel| {
+            let entry = Entry { group: group.clone(), ..Entry::default() };
+            entry.with(channel, &Item::new(Payload::Text("x"))).redelivery_group().is_some()
+        };
+        assert_eq!(["jobs", "$sys.clients"].map(is_redelivered), [true, false]);
+    }
 
     proptest! {
         #[test]

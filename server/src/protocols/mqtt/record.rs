@@ -2,7 +2,7 @@
 
 use super::filter::Filter;
 use super::message::Delivery;
-use super::queue::{Entry, EntryId};
+use super::queue::{Entry, EntryId, Group};
 use hubbub_hub::Principal;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_store::repository::queue::{Job, NewJob};
@@ -96,9 +96,15 @@ impl From<Subscription> for Filter {
 struct Metadata<'a> {
     /// The group that gets the message if the session ends. It must come first: see [`REDELIVERABLE`].
     ///
-    /// [`REDELIVERABLE`]: hubbub_store::repository::sessions::REDELIVERABLE
+    /// [`REDELIVERABLE`]: hubbub_store::repository::redeliveries::REDELIVERABLE
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<Cow<'a, str>>,
+    /// The topic filter of that group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    filter: Option<Cow<'a, str>>,
+    /// The principal of the ended session. The store adds it to a redelivery.
+    #[serde(default, skip_serializing)]
+    principal: Option<Principal>,
     delivery: Delivery,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_released: bool,
@@ -127,12 +133,14 @@ impl<'a> Encoded<'a> {
         id: EntryId,
         delivery: Delivery,
         content: Option<(&'a str, &'a Message<'a>, Cow<'a, [u8]>)>,
-        group: Option<&str>,
+        group: Option<&Group>,
         token: Option<i64>,
     ) -> Encoded<'a> {
         let draft = content.as_ref().map(|(_, draft, _)| *draft);
         let metadata = Metadata {
-            group: group.map(Cow::Borrowed),
+            group: group.map(|group| Cow::Borrowed(&*group.name)),
+            filter: group.map(|group| Cow::Borrowed(&*group.filter)),
+            principal: None,
             delivery,
             is_released: draft.is_none(),
             headers: draft.and_then(|draft| draft.headers.as_json()).map(Cow::Borrowed),
@@ -176,14 +184,17 @@ pub fn decode(job: Job, token: i64) -> Option<Entry> {
     Some(Entry { id, ..entry(&job, stored)? })
 }
 
-/// Decodes a job of the queue of redeliveries. The entry has no id.
-pub fn decode_redelivery(job: &Job) -> Option<Entry> {
-    entry(job, serde_json::from_str(&job.metadata).ok()?)
+/// Decodes a job of the queue of redeliveries, with the principal of its ended session. The entry has no id.
+pub fn decode_redelivery(job: &Job) -> Option<(Entry, Principal)> {
+    let mut stored: Metadata<'_> = serde_json::from_str(&job.metadata).ok()?;
+    let principal = stored.principal.take().unwrap_or_default();
+    Some((entry(job, stored)?, principal))
 }
 
 fn entry(job: &Job, stored: Metadata<'_>) -> Option<Entry> {
-    let Metadata { group, delivery, is_released, headers, reply, .. } = stored;
-    let group = group.map(Box::from);
+    let Metadata { group, filter, delivery, is_released, headers, reply, .. } = stored;
+    let group =
+        group.map(|name| Box::new(Group { name: name.into(), filter: filter.unwrap_or_default().into() }));
     let mut entry = Entry { delivery, group, is_released, is_stored: true, ..Entry::default() };
     if !is_released {
         let message = Message::from_bytes(&job.payload, Headers::trusted(headers), reply);

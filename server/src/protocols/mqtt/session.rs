@@ -10,7 +10,7 @@ use super::buffer::{Buffer, Progress, Write};
 use super::filter::{Filter, Parsed, KEEPS_RETAIN, NO_LOCAL};
 use super::message::{self, Delivery, Terms};
 use super::packet::PUBREL;
-use super::queue::{Acked, Entry, EntryId, Queue};
+use super::queue::{Acked, Entry, EntryId, Group, Queue};
 use super::record::{Key, PendingWill, Will};
 use super::write::Wire;
 use crate::access::ReadFilter;
@@ -18,7 +18,6 @@ use crate::operations::{Caller, Server};
 use hubbub_hub::{memory, Batch, ChannelFilter, Client, Handler, Item, Login, Subscription, Take};
 use hubbub_shared::access::{Kind, Right};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::{is_dead, is_hubs_own};
 use hubbub_shared::refusal::{Code, Refusal};
 use hubbub_store::repository::sessions::{Change, Fence};
@@ -557,8 +556,8 @@ struct Route {
     session: Arc<Session>,
     filter: Filter,
     acl: Option<ReadFilter>,
-    /// The internal name of its group. It changes with the client's rights.
-    group: Mutex<Option<Box<str>>>,
+    /// Its group. That changes with the client's rights.
+    group: Mutex<Option<Box<Group>>>,
     /// Whether the client gets the same bytes as others, and the session has nothing to do.
     is_shared: bool,
     /// Whether messages with QoS 1 and 2 come through the index of persistent sessions instead.
@@ -588,7 +587,7 @@ impl Handler for Route {
         let mut state = session.state.lock();
         for one in messages {
             let mut terms = Terms::of(one.headers);
-            if one.seq == TRANSIENT_SEQ {
+            if terms.is_transient(one.seq) {
                 // A session would store it until it is acknowledged.
                 terms.qos = 0;
             }
@@ -606,6 +605,7 @@ impl Handler for Route {
     }
 
     fn set_group(&self, group: &Arc<str>) {
-        *self.group.lock() = Some(Box::from(&**group));
+        *self.group.lock() =
+            Some(Box::new(Group { name: Box::from(&**group), filter: self.filter.text.clone() }));
     }
 }

@@ -435,7 +435,7 @@ impl Mqtt {
     /// Takes the connection from a session, stores what it has not acknowledged, and publishes or schedules its will.
     fn leave(&self, session: &Arc<Session>, batch: &mut Batch) {
         if session.fence.is_none() {
-            self.queue_redelivery(session.take_redeliverable(), batch);
+            self.queue_redelivery(session, batch);
         }
 
         let will = session.state.lock().will.take();

@@ -9,6 +9,7 @@ pub mod history;
 pub mod inbox;
 pub mod peers;
 pub mod queue;
+pub mod redeliveries;
 pub mod retained;
 pub mod retention;
 pub mod schedule;

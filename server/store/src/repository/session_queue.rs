@@ -6,8 +6,8 @@
 //! A crash or a failover of the database may undo commits that a cursor has passed. Positions therefore follow the database
 //! clock, so that those of lost jobs are not assigned again.
 
-use super::lock_hub;
 use super::queue::{self, Job, NewJob, QueueId, Usage};
+use super::{lock_hub, redeliveries};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap};
 
@@ -38,6 +38,15 @@ pub struct Occupancy<'a> {
     pub owner_bytes: usize,
     /// The bytes in the queues of all sessions.
     pub total_bytes: usize,
+}
+
+impl Occupancy<'_> {
+    /// Counts one more job of `bytes`.
+    pub(super) fn grow(&mut self, bytes: usize) {
+        self.queue = Usage { jobs: self.queue.jobs + 1, bytes: self.queue.bytes + bytes };
+        self.owner_bytes += bytes;
+        self.total_bytes += bytes;
+    }
 }
 
 /// Applies the writes of several sessions, and ignores those that are gone. `admit` gets each new job with its session, and
@@ -73,9 +82,7 @@ pub fn write(
         for job in add {
             if admit(id, &now, job) {
                 position = floor.max(position + 1);
-                now.queue = Usage { jobs: now.queue.jobs + 1, bytes: now.queue.bytes + job.bytes() };
-                now.owner_bytes += job.bytes();
-                now.total_bytes += job.bytes();
+                now.grow(job.bytes());
                 jobs.push(NewJob { due_ms: Some(position), ..*job });
             }
         }
@@ -152,7 +159,7 @@ pub(super) fn discount_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), E
         sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
         charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
     }
-    Ok(())
+    redeliveries::discount_channel(sql, channel)
 }
 
 /// Recounts a session's queue, and charges it to `owner`. A write that is repeated after an unconfirmed commit counts twice

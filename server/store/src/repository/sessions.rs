@@ -4,7 +4,7 @@
 
 use super::feed::{self, Changes, FeedCursor, Version};
 use super::queue::{self, NewJob, QueueId};
-use super::{lock_hub, session_queue};
+use super::{lock_hub, redeliveries, session_queue};
 use crate::{Error, Reader, Row, Sql};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -16,10 +16,6 @@ const ALL_VERSIONS: i64 = -1;
 pub const EXPIRIES: &str = "mqtt/timers";
 /// The name of the queue with the timers of delayed wills. The metadata of a job is the will.
 pub const WILLS: &str = "mqtt/wills";
-/// The name of the queue with the messages of shared subscriptions that ended sessions have left unacknowledged.
-pub const REDELIVERIES: &str = "mqtt/redeliveries";
-/// What the metadata of a session's job starts with if the job moves to [`REDELIVERIES`] when the session ends.
-pub const REDELIVERABLE: &str = r#"{"group":"#;
 /// The bytes that a received packet id is charged. An estimate of its row and index entry.
 pub const PACKET_BYTES: usize = 32;
 
@@ -401,14 +397,11 @@ fn detach(
 /// Deletes a session with its queue. Its delayed will becomes due, and its shared messages go to other members (MQTT 5.0,
 /// sections 3.1.3.2.2 and 4.8.2).
 fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
-    let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes";
+    let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
     let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
     let key: &str = row.get(0)?;
-    session_queue::charge(sql, row.get(1)?, -row.get::<i64>(2)?)?;
-    let redeliver =
-        "UPDATE job SET queue = $2, key = NULL, due_ms = now_ms() WHERE queue = $1 AND metadata LIKE $3";
-    let redeliveries = queue::open(sql, REDELIVERIES)?;
-    sql.execute(redeliver, &[&id, &redeliveries, &format!("{REDELIVERABLE}%")])?;
+    let moved = redeliveries::adopt(sql, id, row.get(1)?, row.get(3)?)?;
+    session_queue::charge(sql, row.get(1)?, moved - row.get::<i64>(2)?)?;
     queue::delete(sql, id)?;
 
     cancel_expiry(sql, id)?;

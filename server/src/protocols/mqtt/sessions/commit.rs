@@ -1,12 +1,12 @@
 //! Turns buffered writes into statements, and applies the quotas of the queues.
 
-use super::super::buffer::Write;
+use super::super::buffer::{Redelivery, Write};
 use super::super::index::Target;
 use super::super::quota;
 use super::super::record::{job_key, Encoded};
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::limits::{Limits, MAX_SESSION_MESSAGES};
-use hubbub_store::repository::queue::{self, NewJob};
+use hubbub_store::repository::redeliveries;
 use hubbub_store::repository::session_queue::{self, Occupancy, Writes};
 use hubbub_store::repository::sessions::{self, Change, SessionId};
 use hubbub_store::{Error, Sql};
@@ -62,11 +62,12 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
                 let removed = progress.remove.iter().map(|id| job_key(*id));
                 queues.entry(fence.session).or_default().remove.extend(removed);
             }
-            Write::Redeliver(entries) => {
+            Write::Redeliver(Redelivery { entries, principal, owner, dropped }) => {
                 let encoded: Vec<_> = entries.iter().map(|entry| Encoded::of(entry, None)).collect();
-                let jobs: Vec<_> = encoded.iter().map(|it| NewJob { key: None, ..it.job() }).collect();
-                let redeliveries = queue::open(sql, sessions::REDELIVERIES)?;
-                queue::enqueue(sql, redeliveries, &jobs)?;
+                let jobs: Vec<_> = encoded.iter().map(Encoded::job).collect();
+                let admit = |now: &Occupancy<'_>, bytes| is_within_quota(now, bytes, limits);
+                let added = redeliveries::add(sql, owner, principal, &jobs, admit)?;
+                dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
             // What is left in its queue goes to other members, so that must be current first.
             Write::Change(_, fence, changes, _) if changes.iter().any(Change::is_deletion) => {
@@ -128,9 +129,13 @@ fn has_room(now: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
     } else {
         now.queue.jobs < MAX_SESSION_MESSAGES && now.queue.bytes < limits.max_queue
     };
+    fits && is_within_quota(now, bytes, limits)
+}
+
+/// Returns whether `bytes` more fit into the capacity of all queues, and into the owner's share of it.
+fn is_within_quota(now: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
     let quarters = if now.is_attached || now.queue.bytes + bytes < LONG_QUEUE { 3 } else { 2 };
     let capacity = quota::capacity(limits) / 4 * quarters;
     let owner = Tenant::parse(now.owner).unwrap_or_default();
-    fits && now.total_bytes + bytes <= capacity
-        && owner.may_hold(now.owner_bytes + bytes, now.total_bytes, capacity)
+    now.total_bytes + bytes <= capacity && owner.may_hold(now.owner_bytes + bytes, now.total_bytes, capacity)
 }

@@ -6,7 +6,7 @@ use super::super::hold::{Hold, Waiter};
 use super::super::index::{Index, Stored, Target};
 use super::super::message::Terms;
 use super::super::packet_ids::PacketIds;
-use super::super::queue::Entry;
+use super::super::queue::{Entry, Group};
 use super::super::quota;
 use super::super::record::Key;
 use super::super::session::{is_live_only, STORED};
@@ -52,21 +52,27 @@ impl PublishHook for Mqtt {
         if has_holder {
             self.runtime().engine.hints.announce(Hint::Sessions);
         }
-        absent + self.dispatch(run, targets, batch)
+        absent + self.dispatch(run, targets, None, batch)
     }
 
-    fn forwarded(&self, run: &Accepted<'_>, Wanted { plain, groups }: Wanted<'_>, batch: &mut Batch) {
+    fn forwarded(&self, run: &hubbub_hub::Run<'_>, Wanted { plain, groups }: Wanted<'_>, batch: &mut Batch) {
         // Without a shared database, the other server does not know the sessions here.
         let plain = plain && !self.is_shared;
         if !self.has_targets.load(Ordering::Acquire) || !plain && groups.is_empty() {
             return;
         }
+        let hubbub_hub::Run { channel, first_seq, first_id, items, .. } = *run;
+        if items.first().is_some_and(|item| Terms::of(item.headers).is_transient(first_seq)) {
+            return;
+        }
+
         // The last member here may have left while the run was on its way.
         let is_served = |target: &Target, group: &str| {
             !groups.contains(&group)
                 || self.server.hub.channels.share(&target.route().pattern).groups.contains_key(group)
         };
-        self.dispatch(run, self.select(run.channel, plain, is_served, batch), batch);
+        let run = Accepted { channel, first_id, items, publisher: None, receipt: None };
+        self.dispatch(&run, self.select(channel, plain, is_served, batch), None, batch);
     }
 }
 
@@ -135,7 +141,8 @@ impl Mqtt {
                 continue;
             };
             let group = self.server.queue_group(Some(&target.session.login), &route.pattern, name);
-            target.group = Some(Box::from(&*group));
+            target.group =
+                Some(Box::new(Group { name: Box::from(&*group), filter: route.filter.text.clone() }));
             let chosen = groups.entry(group.clone()).or_insert_with(|| Some(target.clone()));
             let rank = |it: &Target| (it.session.left_ms.unwrap_or(i64::MAX), it.session.fence.token);
             if let Some(best) = chosen {
@@ -158,9 +165,21 @@ impl Mqtt {
         )
     }
 
-    /// Queues a run for the member of `group` that has left last, if there is one.
-    pub(super) fn dispatch_to_absent(&self, run: &Accepted<'_>, group: &str, batch: &mut Batch) {
-        self.dispatch(run, self.select(run.channel, false, |_, other| other != group, batch), batch);
+    /// Queues a run for the member of `group` that has left last, if there is one. The receiver is closed when the copy is
+    /// committed or acknowledged, and gets an item if it was dropped instead.
+    pub(super) fn dispatch_to_absent(
+        &self,
+        run: &Accepted<'_>,
+        group: &str,
+        batch: &mut Batch,
+    ) -> Option<async_channel::Receiver<()>> {
+        let targets = self.select(run.channel, false, |_, other| other != group, batch);
+        if targets.is_empty() {
+            return None;
+        }
+        let (sender, refusals) = async_channel::bounded(1);
+        self.dispatch(run, targets, Some(Waiter::Task(sender)), batch);
+        Some(refusals)
     }
 
     /// Returns whether a channel has a shared subscription whose members are all away. Its copy of a durable message is queued
@@ -183,16 +202,22 @@ impl Mqtt {
     }
 
     /// Delivers a run to the targets that are connected here, and buffers it for the others. Returns how many of those the
-    /// hub has not counted as subscribers.
-    fn dispatch(&self, run: &Accepted<'_>, mut targets: Vec<Target>, batch: &mut Batch) -> u64 {
+    /// hub has not counted as subscribers. `waiter` takes the place of the publisher.
+    fn dispatch(
+        &self,
+        run: &Accepted<'_>,
+        mut targets: Vec<Target>,
+        waiter: Option<Waiter>,
+        batch: &mut Batch,
+    ) -> u64 {
         if targets.is_empty() {
             return 0;
         }
         let messages = messages(run);
         // Other protocols promise nothing about sessions, so only MQTT publishers have a receipt.
         let publisher = run.publisher.filter(|_| !messages.is_empty() && run.receipt.is_some());
-        let waiter = publisher
-            .map(|client| Arc::new(Waiter::Publisher(PendingCommand::with_receipt(client, run.receipt))));
+        let pending = publisher.map(|client| PendingCommand::with_receipt(client, run.receipt));
+        let waiter = waiter.or(pending.map(Waiter::Publisher)).map(Arc::new);
         let deadline = batch.now.instant + self.timeout();
         let hold = || waiter.as_ref().map(|waiter| Hold::new(waiter, deadline));
 

@@ -58,7 +58,7 @@ impl Mqtt {
     pub(super) fn receive(&self, relayed: Relayed, batch: &mut Batch) -> impl Future<Output = bool> {
         let Relayed { key, session: id, entries, is_held } = relayed;
         let ((sender, refusals), now) = (async_channel::bounded(1), batch.now.instant);
-        let waiter = Arc::new(Waiter::Relay(sender));
+        let waiter = Arc::new(Waiter::Task(sender));
         let hold = || is_held.then(|| Hold::new(&waiter, now + self.timeout()));
 
         if let Some(session) = Key::parse(&key).and_then(|key| self.connection_of(key, id)) {

@@ -1,6 +1,6 @@
 //! The task that commits the write-behind buffer, keeps the index current, and follows the queues of connected sessions.
 
-use super::super::buffer::{Progress, Write};
+use super::super::buffer::{Progress, Redelivery, Write};
 use super::super::hold::Hold;
 use super::super::index::{Index, Stored, StoredSubscription, Target};
 use super::super::message::format;
@@ -198,8 +198,9 @@ impl Task {
                     is_news |= run.targets.iter().any(|target| target.session.holder.is_some());
                 }
                 Write::Progress(_, progress) => progress.add.iter().for_each(Entry::release_hold),
-                Write::Redeliver(entries) => {
+                Write::Redeliver(Redelivery { entries, dropped, .. }) => {
                     entries.iter().for_each(Entry::release_hold);
+                    self.mqtt.log_dropped(dropped.into_inner(), "the quota for queued messages is used up");
                     self.mqtt.wake_redelivery();
                 }
                 Write::Change(key, fence, changes, hold) => {
@@ -237,7 +238,8 @@ impl Task {
                     }
                     run.hold.is_none() && !run.targets.is_empty()
                 }
-                Write::Progress(_, Progress { add: entries, .. }) | Write::Redeliver(entries) => {
+                Write::Progress(_, Progress { add: entries, .. })
+                | Write::Redeliver(Redelivery { entries, .. }) => {
                     for entry in entries {
                         entry.hold.take_if(|hold| hold.expire(batch.now.instant));
                     }
@@ -416,7 +418,7 @@ impl Task {
         let Some((fence, session)) = mqtt.session(key).and_then(|it| Some((it.fence?, it))) else { return };
         if Some(fence.session) != id && new.as_ref().map_or(version, |new| new.fence.token) >= fence.token {
             // The database has passed on the stored messages of the deleted session, but lacks these.
-            mqtt.queue_redelivery(session.take_redeliverable(), batch);
+            mqtt.queue_redelivery(&session, batch);
         }
         match new {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, batch),

@@ -1,0 +1,100 @@
+//! The queue of the messages of shared subscriptions that ended MQTT sessions have left unacknowledged.
+//!
+//! Its jobs count in the same quota as those of [`super::session_queue`], until they are completed with [`ack`]. The metadata of
+//! each is that of a session's job, with the session's `principal` as another field.
+
+use super::lock_hub;
+use super::queue::{self, Lease, NewJob, Usage};
+use super::session_queue::{charge, Occupancy};
+use super::sessions::SessionId;
+use crate::{Error, Sql};
+use std::collections::HashMap;
+
+/// The name of the queue.
+pub const QUEUE: &str = "mqtt/redeliveries";
+/// What the metadata of a session's job starts with if the job moves to this queue when the session ends.
+pub const REDELIVERABLE: &str = r#"{"group":"#;
+
+/// Adds jobs that a session had only in memory, and returns how many. `admit` gets the size of each, and returns false to drop it.
+pub fn add(
+    sql: &mut dyn Sql,
+    owner: &str,
+    principal: &str,
+    jobs: &[NewJob<'_>],
+    admit: impl Fn(&Occupancy<'_>, usize) -> bool,
+) -> Result<usize, Error> {
+    lock_hub(sql)?;
+    let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
+        CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
+    let row = sql.query_one(select, &[&owner])?;
+    let (owner_bytes, total_bytes) = (row.get(0)?, row.get(1)?);
+    let mut now = Occupancy { owner, is_attached: false, queue: Usage::default(), owner_bytes, total_bytes };
+
+    let prefix = prefix(principal);
+    let metadata: Vec<_> = jobs.iter().map(|job| job.metadata.replacen('{', &prefix, 1)).collect();
+    let mut admitted = Vec::new();
+    for (job, metadata) in jobs.iter().zip(&metadata) {
+        let job = NewJob { key: None, owner: Some(owner), metadata, ..*job };
+        if admit(&now, job.bytes()) {
+            now.grow(job.bytes());
+            admitted.push(job);
+        }
+    }
+
+    let id = queue::open(sql, QUEUE)?;
+    queue::enqueue(sql, id, &admitted)?;
+    charge(sql, owner, now.queue.bytes as i64)?;
+    Ok(admitted.len())
+}
+
+/// Deletes completed jobs whose leases are still valid, and credits their owners.
+pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let mut by_fence = HashMap::<i64, Vec<i64>>::new();
+    for lease in leases {
+        by_fence.entry(lease.fence).or_default().push(lease.job);
+    }
+
+    let mut freed = HashMap::<String, i64>::new();
+    for (fence, jobs) in &by_fence {
+        let delete = "DELETE FROM job WHERE id = ANY($1) AND fence = $2 RETURNING owner, bytes";
+        for row in sql.query(delete, &[jobs, fence])? {
+            if let Some(owner) = row.get::<Option<String>>(0)? {
+                *freed.entry(owner).or_default() += row.get::<i64>(1)?;
+            }
+        }
+    }
+    freed.iter().try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
+}
+
+/// Moves the [`REDELIVERABLE`] jobs of a session here, and returns their bytes. The caller leaves these charged to `owner`.
+pub(super) fn adopt(
+    sql: &mut dyn Sql,
+    session: SessionId,
+    owner: &str,
+    principal: &str,
+) -> Result<i64, Error> {
+    let update = "UPDATE job SET queue = $2, key = NULL, due_ms = now_ms(), owner = $3,
+            metadata = CAST($4 AS TEXT) || substr(metadata, 2)
+        WHERE queue = $1 AND metadata LIKE $5 RETURNING bytes";
+    let id = queue::open(sql, QUEUE)?;
+    let moved =
+        sql.query(update, &[&session, &id, &owner, &prefix(principal), &format!("{REDELIVERABLE}%")])?;
+    moved.iter().map(|row| row.get::<i64>(0)).sum()
+}
+
+/// Credits the owners of the jobs that are about to be deleted with a channel.
+pub(super) fn discount_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    let select =
+        "SELECT job.owner, CAST(sum(job.bytes) AS BIGINT) FROM job JOIN queue ON queue.id = job.queue
+        WHERE job.channel = $1 AND queue.name = $2 AND job.owner IS NOT NULL GROUP BY job.owner";
+    for row in sql.query(select, &[&channel, &QUEUE])? {
+        charge(sql, row.get(0)?, -row.get::<i64>(1)?)?;
+    }
+    Ok(())
+}
+
+/// Returns what replaces the opening brace of a job's metadata. `principal` is JSON.
+fn prefix(principal: &str) -> String {
+    format!(r#"{{"principal":{principal},"#)
+}
