@@ -136,6 +136,8 @@ pub struct Hub {
     observers: Vec<Arc<dyn Observer>>,
     draining: AtomicBool,
     closings: Mutex<LogLimit>,
+    /// For the clients that have exceeded a limit, so that ordinary closings do not displace their lines.
+    evictions: Mutex<LogLimit>,
 }
 
 impl Hub {
@@ -155,6 +157,7 @@ impl Hub {
             observers,
             draining: AtomicBool::new(false),
             closings: Mutex::default(),
+            evictions: Mutex::default(),
         }
     }
 
@@ -237,6 +240,16 @@ impl Hub {
         batch.pushed(client, push);
         client.task.wake();
         self.groups.deliveries.client_closed(client, batch);
+        if slow || code == Some(Code::TooLarge) {
+            // Many clients do not show the reason, and MQTT before version 5 cannot send it.
+            if let Some(left_out) = self.evictions.lock().one_more(batch.now.instant) {
+                log::info!(
+                    client = info.name.as_str(), addr:% = client.addr, encoding = info.encoding.as_str(),
+                    reason = reason.as_str(), left_out;
+                    "closed a client that exceeded a limit"
+                );
+            }
+        }
         let left_out = self.closings.lock().one_more(batch.now.instant);
         if let Some(clients) = left_out.filter(|clients| *clients > 0) {
             log::debug!(clients; "more clients were closed before");

@@ -278,3 +278,15 @@ fn a_page_of_another_origin_cannot_open_the_websocket() {
         );
     }
 }
+
+#[test]
+fn the_log_says_why_a_client_was_closed_for_a_limit() {
+    let hub = Hub::with(["--max-queue", "512KiB"]);
+    let [mut large, mut slow, mut writer] = [(); 3].map(|()| Connect::default().to(&hub));
+    large.socket.send([0x30, 0xff, 0xff, 0xff, 0x7f]);
+    hub.logged("too-large");
+
+    slow.subscribe("a", 0);
+    while writer.publish("a", &"x".repeat(100_000), false) == 0 {}
+    hub.logged("slow-consumer");
+}
