@@ -290,3 +290,23 @@ fn the_log_says_why_a_client_was_closed_for_a_limit() {
     while writer.publish("a", &"x".repeat(100_000), false) == 0 {}
     hub.logged("slow-consumer");
 }
+
+#[test]
+fn a_burst_of_large_messages_with_qos_0_waits_for_a_slow_subscriber() {
+    let hub = Hub::with(["--stall-timeout", "5m"]);
+    let [mut first, mut second, mut camera] = [(); 3].map(|()| Connect::default().to(&hub));
+    assert_eq!([first.subscribe("cam/+", 0), second.subscribe("cam/+", 1)], [0, 1]);
+    let image = vec![0xff; 900_000];
+    for n in 0..20 {
+        camera.socket.send(packet(0x30, &[&text(&format!("cam/{n:02}")), &[0], &image]));
+    }
+    camera.socket.send(packet(0x30, &[&text("cam/end"), &[0]]));
+    camera.nothing_more();
+
+    for subscriber in [&mut first, &mut second] {
+        for n in 0..20 {
+            assert!(subscriber.expect(0x30) == [&text(&format!("cam/{n:02}"))[..], &[0], &image].concat());
+        }
+        assert_eq!(subscriber.take(), "cam/end ");
+    }
+}

@@ -2,7 +2,8 @@
 //! ends it.
 //!
 //! A new subscription gets its retained messages in parts (see [`super::scan`]). Meanwhile, all live messages of the session
-//! are *deferred*, so the client sees the order of a broker that sends them at once.
+//! are *deferred*, so the client sees the order of a broker that sends them at once. A burst of large messages
+//! with QoS 0 is deferred too, once the outbox has no room for it.
 //!
 //! The lock of a session is taken inside those of channels. So nothing publishes or subscribes while it is held.
 
@@ -35,6 +36,10 @@ const WRITE_BEHIND: Duration = Duration::from_millis(200);
 /// round trip in a local network.
 const ACK_WAIT: Duration = Duration::from_millis(2);
 
+/// The payload bytes from which a message with QoS 0 is deferred if the outbox lacks room. A guess at a small camera image.
+/// Smaller ones skip the check, which takes a lock.
+const LARGE: usize = 32 << 10;
+
 /// Returns whether a channel is only for connected clients: the events of one server, or an inbox.
 pub fn is_live_only(channel: &str) -> bool {
     is_hubs_own(channel) && !is_dead(channel)
@@ -52,7 +57,8 @@ pub struct Session {
     pub fence: Option<Fence>,
     /// Where its changes go.
     pub buffer: Arc<Buffer>,
-    /// Whether live messages are deferred: from the start of a scan until the last of them is sent. Changes under the lock.
+    /// Whether live messages are deferred: from the start of a scan or a burst until the last of them is sent. Changes under
+    /// the lock.
     pub is_deferring: AtomicBool,
     /// What changes.
     pub state: Mutex<State>,
@@ -300,6 +306,15 @@ impl Session {
         self.state.lock().link.as_ref().is_some_and(|link| is_filling(&link.queue))
     }
 
+    /// Returns whether a payload of `bytes` is large, and would leave less than a quarter of the outbox free.
+    fn lacks_room(&self, bytes: usize) -> bool {
+        if bytes < LARGE {
+            return false;
+        }
+        let queued = self.client.outbox.queued();
+        queued > 0 && queued + bytes > self.server.hub.limits.max_queue / 4 * 3
+    }
+
     /// Sends a live message, or queues it to the connection.
     pub fn deliver(
         &self,
@@ -310,7 +325,12 @@ impl Session {
         batch: &mut Batch,
     ) {
         if !self.is_deferring.load(Ordering::Relaxed) {
-            return self.deliver_now(state, entry, channel, item, batch);
+            if entry.delivery.qos > 0 || !self.lacks_room(item.payload.len()) {
+                return self.deliver_now(state, entry, channel, item, batch);
+            }
+            self.is_deferring.store(true, Ordering::Relaxed);
+            // Its connection sends the deferred messages.
+            self.client.task.wake();
         }
         let Some(link) = &mut state.link else { return };
         let Some(entry) = self.copy(link, entry, channel, item, batch) else { return };
@@ -579,7 +599,10 @@ impl Handler for Route {
             // It still matches, so `PUBACK` does not report that there are no subscribers.
             return Take::Queued;
         }
-        if self.is_shared && !session.is_deferring.load(Ordering::Relaxed) {
+        if self.is_shared
+            && !session.is_deferring.load(Ordering::Relaxed)
+            && !messages.peek().is_some_and(|first| session.lacks_room(first.payload.len()))
+        {
             return Take::First(messages.len(), message::shared_number(filter.id, filter.has(KEEPS_RETAIN)));
         }
 
