@@ -138,8 +138,8 @@ pub const MAX_MQTT_BYTES: usize = 256 << 20;
 /// Ten times mosquitto's default. Newer ones are dropped.
 pub const MAX_SESSION_MESSAGES: usize = 10_000;
 /// Members of an MQTT shared subscription that are sent one message, and whose sessions end without acknowledging it; then it is
-/// dropped. A guess at more than restarts cause.
-pub const MAX_SHARED_ATTEMPTS: u8 = 10;
+/// dropped. Measured: with 10, members that keep reconnecting caused losses beside a healthy one.
+pub const MAX_SHARED_ATTEMPTS: u8 = 100;
 /// Seconds for which an MQTT session outlives its connection, at the most. As long as a group is remembered.
 pub const MAX_SESSION_EXPIRY_S: u32 = QUEUE_LIVES.as_secs() as u32;
 /// Bytes queued to another server, not counting the snapshot at the start. A guess at what a burst leaves within a

@@ -106,14 +106,14 @@ fn a_member_of_another_protocol_gets_a_redelivery() {
 }
 
 #[test]
-fn a_poison_message_is_dropped_after_ten_members_and_those_behind_it_are_not() {
+fn a_poison_message_is_dropped_after_too_many_members_and_those_behind_it_are_not() {
     let disk = Store::Sqlite.disk().unwrap();
     let hub = disk.hub().start();
     let one_at_a_time = Connect { properties: &[0x21, 0, 1], ..Connect::default() };
     let (mut member, mut writer) = (join(&hub, one_at_a_time, JOBS), Connect::default().to(&hub));
     writer.publish("jobs/a", "poison", false);
     writer.publish("jobs/a", "sound", false);
-    for _ in 0..10 {
+    for _ in 0..hubbub_shared::limits::MAX_SHARED_ATTEMPTS {
         assert_eq!(begin(&mut member), "jobs/a poison");
         // Otherwise the second message may go to the next member directly.
         wait::until("the queue is empty", || (disk.sql("SELECT count(*) FROM job") == ["0"]).then_some(()));
