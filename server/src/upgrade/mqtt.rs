@@ -147,8 +147,9 @@ fn import_entry(
     key: &str,
     entry: Option<Entry>,
 ) -> Result<(), Error> {
-    let mut write =
-        |writes: Writes<'_>| session_queue::write(sql, &BTreeMap::from([(session, writes)]), |_, _, _| true);
+    let mut write = |writes: Writes<'_>| {
+        session_queue::write(sql, &BTreeMap::from([(session, writes)]), |_, _, _| true).map(drop)
+    };
     write(Writes { remove: vec![key.to_owned()], ..Writes::default() })?;
     let Some(Entry { delivery, message, is_released }) = entry else { return Ok(()) };
 

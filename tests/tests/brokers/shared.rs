@@ -94,6 +94,19 @@ fn a_member_on_another_server_gets_what_may_be_redelivered_and_nobody_else_does(
 }
 
 #[test]
+fn a_message_outlives_a_session_that_another_server_discards_before_it_is_stored() {
+    let cluster = Cluster::joined(2);
+    let member = Connect { id: "member", expiry_s: 255, ..Connect::default() };
+    let mut first = join(cluster.hub(0), member, JOBS);
+    Connect::default().to(cluster.hub(0)).publish("jobs/a", "x", false);
+    assert_eq!(begin(&mut first), "jobs/a x");
+
+    let mut other = join(cluster.hub(1), Connect::default(), JOBS);
+    let _clean = Connect { expiry_s: 0, ..member }.to(cluster.hub(1));
+    assert_eq!(begin(&mut other), "jobs/a x");
+}
+
+#[test]
 fn a_member_of_another_protocol_gets_a_redelivery() {
     let hub = Hub::start();
     let (mut member, mut native) = (Connect::default().to(&hub), hub.client(Encoding::Json));

@@ -9,6 +9,8 @@ use super::queue::{Entry, EntryId};
 use super::record::Key;
 use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::Login;
 use hubbub_hub::{Item, PendingCommand};
 use hubbub_shared::message::Message;
 use hubbub_shared::message_id::MessageId;
@@ -16,6 +18,7 @@ use hubbub_store::repository::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::AtomicUsize;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// The rows in one transaction, at the most, unless one write has more. A guess at some ten milliseconds.
@@ -85,6 +88,8 @@ pub struct Progress {
     pub update: Vec<Entry>,
     /// Stored entries that are delivered.
     pub remove: Vec<EntryId>,
+    /// The login and the tenant of the connection. If its session is gone, `add` is redelivered on their behalf.
+    pub member: Option<(Option<Arc<Login>>, Tenant)>,
 }
 
 impl Progress {

@@ -483,7 +483,8 @@ impl Session {
     /// Passes the changes that the stored queue lacks to the buffer. New entries are included only if `adds`.
     pub fn push_progress(&self, link: &mut Link, adds: bool, batch: &mut Batch) {
         let Some(fence) = self.fence else { return };
-        let progress = link.take_progress(adds);
+        let progress =
+            Progress { member: Some((link.login.clone(), self.client.tenant())), ..link.take_progress(adds) };
         if !progress.is_empty() {
             batch.worked(progress.add.iter().map(Entry::bytes).sum());
             self.buffer.push(Write::Progress(fence, progress), batch.now.instant);

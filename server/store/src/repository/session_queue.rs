@@ -9,7 +9,7 @@
 use super::queue::{self, Job, NewJob, QueueId, Usage};
 use super::{lock_hub, redeliveries};
 use crate::{Error, Param, Row, Sql};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The positions in one millisecond of the database clock. No queue gets as many jobs, so positions do not run ahead of it.
 const POSITIONS_PER_MS: i64 = 1_000;
@@ -49,15 +49,16 @@ impl Occupancy<'_> {
     }
 }
 
-/// Applies the writes of several sessions, and ignores those that are gone. `admit` gets each new job with its session, and
-/// returns false to drop it.
+/// Applies the writes of several sessions, and returns the sessions that are gone, whose writes are ignored. `admit` gets each
+/// new job with its session, and returns false to drop it.
 pub fn write(
     sql: &mut dyn Sql,
     writes: &BTreeMap<QueueId, Writes<'_>>,
     mut admit: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
-) -> Result<(), Error> {
+) -> Result<HashSet<QueueId>, Error> {
+    let mut gone: HashSet<QueueId> = writes.keys().copied().collect();
     if writes.is_empty() {
-        return Ok(());
+        return Ok(gone);
     }
     lock_hub(sql)?;
     let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
@@ -68,6 +69,7 @@ pub fn write(
     let (mut growth, mut total_growth, mut counters) = (HashMap::<&str, i64>::new(), 0, Vec::new());
     for row in &sessions {
         let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
+        gone.remove(&id);
         let (Writes { add, update, remove }, owner_growth) = (&writes[&id], growth.entry(owner).or_default());
         let before = Usage { jobs: row.get(3)?, bytes: row.get(4)? };
         let mut now = Occupancy {
@@ -113,7 +115,8 @@ pub fn write(
 
     let update = "UPDATE mqtt_session SET queued = $2, queued_bytes = $3, last_position = $4 WHERE id = $1";
     sql.execute_many(update, &counters)?;
-    growth.into_iter().try_for_each(|(owner, bytes)| charge(sql, owner, bytes))
+    growth.into_iter().try_for_each(|(owner, bytes)| charge(sql, owner, bytes))?;
+    Ok(gone)
 }
 
 /// Returns a session's jobs after a position, in order. [`Job::due_ms`] is the position of each.

@@ -1,10 +1,11 @@
 //! Turns buffered writes into statements, and applies the quotas of the queues.
 
-use super::super::buffer::{Redelivery, Write};
+use super::super::buffer::{Progress, Redelivery, Write};
 use super::super::index::Target;
 use super::super::quota;
 use super::super::record::{job_key, Encoded};
 use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Login, Principal};
 use hubbub_shared::limits::{Limits, MAX_SESSION_MESSAGES};
 use hubbub_store::repository::redeliveries;
 use hubbub_store::repository::session_queue::{self, Occupancy, Writes};
@@ -87,11 +88,14 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
     for (session, encoded) in &updated {
         queues.entry(*session).or_default().update.push((&encoded.key, &encoded.metadata));
     }
-    session_queue::write(sql, &queues, |session, occupancy, job| {
+    let gone = session_queue::write(sql, &queues, |session, occupancy, job| {
         let has_room = has_room(occupancy, job.bytes(), limits);
         full.extend((!has_room).then_some(session));
         has_room
     })?;
+    if !gone.is_empty() {
+        redeliver_orphans(sql, writes, &gone, limits)?;
+    }
     if !full.is_empty() {
         report_dropped(sql, writes, full)?;
     }
@@ -101,6 +105,66 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
         }
     }
     Ok(fenced)
+}
+
+/// Passes on the messages of shared subscriptions that were meant for sessions that are `gone`. Another server can end a session
+/// while this one still buffers them.
+fn redeliver_orphans(
+    sql: &mut dyn Sql,
+    writes: &[Write],
+    gone: &HashSet<SessionId>,
+    limits: &Limits,
+) -> Result<(), Error> {
+    let mut add = |login: Option<&Login>, owner: Tenant, encoded: Vec<Encoded<'_>>| {
+        let jobs = encoded
+            .iter()
+            .map(Encoded::job)
+            .filter(|job| job.metadata.starts_with(redeliveries::REDELIVERABLE));
+        let jobs: Vec<_> = jobs.collect();
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
+        let principal = serde_json::to_string(principal).expect("a principal serializes to JSON");
+        let admit = |now: &Occupancy<'_>, bytes| is_within_quota(now, bytes, limits);
+        redeliveries::add(sql, &owner.to_string(), &principal, &jobs, admit).map(drop)
+    };
+
+    for write in writes {
+        match write {
+            Write::Progress(fence, Progress { add: entries, member: Some((login, owner)), .. })
+                if gone.contains(&fence.session) =>
+            {
+                add(
+                    login.as_deref(),
+                    *owner,
+                    entries.iter().map(|entry| Encoded::of(entry, None)).collect(),
+                )?;
+            }
+            Write::Enqueue(run) => {
+                for target in run
+                    .targets
+                    .iter()
+                    .filter(|it| it.group.is_some() && gone.contains(&it.session.fence.session))
+                {
+                    let filter = &target.route().filter;
+                    let encoded = run.messages.iter().map(|(id, terms, draft)| {
+                        let content = Some((&*run.channel, draft, draft.to_bytes()));
+                        Encoded::new(
+                            (*id, filter.number),
+                            filter.delivery(terms),
+                            content,
+                            target.group.as_deref(),
+                            None,
+                        )
+                    });
+                    add(Some(&target.session.login), target.session.owner, encoded.collect())?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Reports that `full` queues have dropped messages. A connected client is closed, and the log warns once per absence.
