@@ -1,6 +1,6 @@
 //! Turns buffered writes into statements, and applies the quotas of the queues.
 
-use super::super::buffer::{Progress, Redelivery, Write};
+use super::super::buffer::{Progress, Redelivery, Run, Write};
 use super::super::index::Target;
 use super::super::quota;
 use super::super::record::{job_key, Encoded};
@@ -42,18 +42,10 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
                     }
                 }
                 for target in &run.targets {
-                    let filter = &target.route().filter;
-                    for ((id, terms, draft), payload) in run.messages.iter().zip(payloads) {
-                        let content = Some((&*run.channel, draft, Cow::Borrowed(&**payload)));
-                        let encoded = Encoded::new(
-                            (*id, filter.number),
-                            filter.delivery(terms),
-                            content,
-                            target.group.as_deref(),
-                            None,
-                        );
-                        added.push((target.session.fence.session, encoded));
-                    }
+                    added.extend(
+                        encode_run(run, payloads, target)
+                            .map(|encoded| (target.session.fence.session, encoded)),
+                    );
                 }
             }
             Write::Progress(fence, progress) => {
@@ -94,7 +86,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
         has_room
     })?;
     if !gone.is_empty() {
-        redeliver_orphans(sql, writes, &gone, limits)?;
+        redeliver_orphans(sql, writes, &payloads, &gone, limits)?;
     }
     if !full.is_empty() {
         report_dropped(sql, writes, full)?;
@@ -107,11 +99,25 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
     Ok(fenced)
 }
 
+/// Encodes the messages of a run for the queue of one target. `payloads` has the decoded payload of each.
+fn encode_run<'a>(
+    run: &'a Run,
+    payloads: &'a [Cow<'a, [u8]>],
+    target: &'a Target,
+) -> impl Iterator<Item = Encoded<'a>> {
+    let (filter, group) = (&target.route().filter, target.group.as_deref());
+    run.messages.iter().zip(payloads).map(move |((id, terms, draft), payload)| {
+        let content = Some((&*run.channel, draft, Cow::Borrowed(&**payload)));
+        Encoded::new((*id, filter.number), filter.delivery(terms), content, group, None)
+    })
+}
+
 /// Passes on the messages of shared subscriptions that were meant for sessions that are `gone`. Another server can end a session
 /// while this one still buffers them.
 fn redeliver_orphans(
     sql: &mut dyn Sql,
     writes: &[Write],
+    payloads: &[Vec<Cow<'_, [u8]>>],
     gone: &HashSet<SessionId>,
     limits: &Limits,
 ) -> Result<(), Error> {
@@ -130,7 +136,7 @@ fn redeliver_orphans(
         redeliveries::add(sql, &owner.to_string(), &principal, &jobs, admit).map(drop)
     };
 
-    for write in writes {
+    for (write, payloads) in writes.iter().zip(payloads) {
         match write {
             Write::Progress(fence, Progress { add: entries, member: Some((login, owner)), .. })
                 if gone.contains(&fence.session) =>
@@ -147,17 +153,7 @@ fn redeliver_orphans(
                     .iter()
                     .filter(|it| it.group.is_some() && gone.contains(&it.session.fence.session))
                 {
-                    let filter = &target.route().filter;
-                    let encoded = run.messages.iter().map(|(id, terms, draft)| {
-                        let content = Some((&*run.channel, draft, draft.to_bytes()));
-                        Encoded::new(
-                            (*id, filter.number),
-                            filter.delivery(terms),
-                            content,
-                            target.group.as_deref(),
-                            None,
-                        )
-                    });
+                    let encoded = encode_run(run, payloads, target);
                     add(Some(&target.session.login), target.session.owner, encoded.collect())?;
                 }
             }
