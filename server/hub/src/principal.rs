@@ -39,6 +39,11 @@ pub enum Principal {
 }
 
 impl Principal {
+    /// Returns its stored form.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a principal serializes to JSON")
+    }
+
     /// Returns the account, unless the principal is anonymous or the operator.
     pub fn account(&self) -> Option<&AccountId> {
         match self {

@@ -90,7 +90,7 @@ impl Opening {
         let owner = has_accounts.then(|| caller.principal().without_credential());
         let request = Request {
             groups: missing,
-            owner: owner.map(|owner| serde_json::to_string(&owner).expect("a principal serializes to JSON")),
+            owner: owner.map(|owner| owner.to_json()),
             // The rest is reserved for admins.
             max_groups: if is_limited { MAX_QUEUES - MAX_QUEUES_PER_ACCOUNT } else { MAX_QUEUES },
             max_owned: if is_limited { MAX_QUEUES_PER_ACCOUNT } else { usize::MAX },

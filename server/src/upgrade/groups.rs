@@ -83,7 +83,7 @@ fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
         let Some(Some(entry)) = entries.get(key.as_str()) else { continue };
         // An unreadable owner must not open the group to others.
         let owner = serde_json::from_str(entry).map_or(Principal::Operator, |Entry::GroupOwner(it)| it);
-        let owner = serde_json::to_string(&owner).expect("a principal serializes to JSON");
+        let owner = owner.to_json();
         groups::set_owner(sql, group.queue, Some(&owner))?;
     }
     Ok(())

@@ -85,7 +85,7 @@ impl Stored {
             key: self.key.to_string(),
             client_id: String::new(),
             name: self.name.to_string(),
-            principal: serde_json::to_string(&self.login.principal).expect("a principal serializes to JSON"),
+            principal: self.login.principal.to_json(),
             owner: self.owner.to_string(),
             extra_bytes: self.extra_bytes,
             holder: self.holder.as_deref().map(str::to_owned),

@@ -327,7 +327,7 @@ impl Mqtt {
             key: key.to_string(),
             client_id: request.client_id.clone(),
             name: client.name().to_string(),
-            principal: serde_json::to_string(&client.principal()).expect("a principal serializes to JSON"),
+            principal: client.principal().to_json(),
             owner: client.tenant().to_string(),
             extra_bytes: extra_bytes(request),
             holder: Some(self.server.hub.origin.clone()),

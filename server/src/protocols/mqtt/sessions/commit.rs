@@ -131,7 +131,7 @@ fn redeliver_orphans(
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
-        let principal = serde_json::to_string(principal).expect("a principal serializes to JSON");
+        let principal = principal.to_json();
         let admit = |now: &Occupancy<'_>, bytes| is_within_quota(now, bytes, limits);
         redeliveries::add(sql, &owner.to_string(), &principal, &jobs, admit).map(drop)
     };

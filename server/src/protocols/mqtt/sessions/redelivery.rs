@@ -54,7 +54,7 @@ impl Mqtt {
         let client = &session.client;
         let redelivery = Redelivery {
             entries,
-            principal: serde_json::to_string(&client.principal()).expect("a principal serializes to JSON"),
+            principal: client.principal().to_json(),
             owner: client.tenant().to_string(),
             dropped: AtomicUsize::new(0),
         };
