@@ -71,7 +71,7 @@ impl Start {
     }
 }
 
-/// What follows the older messages.
+/// Whether a replay continues as a live subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplayMode {
     /// The reply to the subscription, and live messages.

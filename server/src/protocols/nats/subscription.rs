@@ -25,7 +25,7 @@ pub static FORMAT: Format = Format {
     ..Format::replies_only("nats", push)
 };
 
-/// The same in WebSocket frames.
+/// The NATS wire format, in binary WebSocket frames.
 pub static FRAMED: Format = Format {
     message: |message, number, out| push_binary(out, |out| push_numbered(message, number, out)),
     ..Format::replies_only("nats", |what, out| push_binary(out, |out| push(what, out)))

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 /// The name of the queue.
 pub const QUEUE: &str = "mqtt/redeliveries";
-/// What the metadata of a session's job starts with if the job moves to this queue when the session ends.
+/// The metadata prefix that marks a session's job for redelivery when the session ends.
 pub const REDELIVERABLE: &str = r#"{"group":"#;
 
 /// Adds jobs that a session had only in memory, and returns how many. `admit` gets the size of each, and returns false to drop it.

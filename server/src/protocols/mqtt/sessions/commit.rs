@@ -62,7 +62,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[Write], limits: &Limits) -> Result<Ha
                 let added = redeliveries::add(sql, owner, principal, &jobs, admit)?;
                 dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
-            // What is left in its queue goes to other members, so that must be current first.
+            // Deleting a session redelivers its remaining jobs, so its queue is updated first.
             Write::Change(_, fence, changes, _) if changes.iter().any(Change::is_deletion) => {
                 deletions.push((*fence, changes));
             }

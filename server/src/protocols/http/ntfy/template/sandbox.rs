@@ -25,7 +25,7 @@ const MAX_ERROR: usize = 300;
 const METER: &str = "_meter";
 
 thread_local! {
-    /// What is left of [`MAX_COPIED`]. gtmpl takes function pointers, which cannot capture it.
+    /// The remaining bytes of [`MAX_COPIED`]. gtmpl takes function pointers, which cannot capture it.
     static BUDGET: Cell<usize> = const { Cell::new(0) };
     /// When [`MAX_TIME`] is over.
     static DEADLINE: Cell<Instant> = Cell::new(Instant::now());
