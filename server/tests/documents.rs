@@ -37,7 +37,7 @@ fn operations_has_the_table_of_options() {
         let (value, default, about) = (cell(option.value), cell(option.default), cell(option.about));
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
     }
-    check_part("operations.md", "options", &table);
+    check_part("guides/operations.md", "options", &table);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn protocol_has_the_table_of_commands() {
         let (aliases, arguments) = (aliases.join(", "), arguments.join(", "));
         table += &format!("| {} | {aliases} | {arguments} | {} |\n", text_form(verb), meaning(verb));
     }
-    check_part("protocol.md", "commands", &table);
+    check_part("reference/protocol.md", "commands", &table);
 }
 
 fn argument(arg: &Arg) -> String {

@@ -33,7 +33,7 @@ impl Status {
 /// no id yet, on `fleet.RUN.line`, and the report on `fleet.RUN.report`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-#[allow(missing_docs)] // the fields are described in docs/legacy.md
+#[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
 pub enum Event {
     /// Five clients are running already, so this one waits in line.
     Waiting { client: String, place: usize },

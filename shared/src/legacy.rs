@@ -1,5 +1,5 @@
 //! The older systems whose clients have a listener of their own: their names and default ports. The server listens
-//! there, and `hubbub legacy` connects there. `docs/legacy.md` describes the protocols.
+//! there, and `hubbub legacy` connects there. `docs/reference/legacy-protocols.md` describes the protocols.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -1,6 +1,6 @@
 //! Names of clients, channels, patterns and services. They are parsed once and valid from then on.
 //!
-//! `docs/protocol.md` defines the grammars. Neither JSON nor the text encoding escapes any allowed character, so a valid
+//! `docs/reference/protocol.md` defines the grammars. Neither JSON nor the text encoding escapes any allowed character, so a valid
 //! name is copied to the wire unchanged.
 
 pub mod token;

@@ -1,6 +1,6 @@
 """Uses MQTT through paho and through plain sockets, and prints what it sees. Argument: the port.
 
-The hub and mosquitto must give the same output. Deliberate differences are asserted instead, and listed in docs/mqtt.md.
+The hub and mosquitto must give the same output. Deliberate differences are asserted instead, and listed in docs/guides/mqtt.md.
 """
 
 import queue

@@ -1,5 +1,5 @@
 """Uses NATS through nats-py and by hand, and prints what it sees. The hub and nats-server must give the same output.
-The deliberate differences are asserted instead, one or more for each row of their table in docs/nats.md. Argument: the port."""
+The deliberate differences are asserted instead, one or more for each row of their table in docs/guides/nats.md. Argument: the port."""
 
 import asyncio
 import json
@@ -226,7 +226,7 @@ def check_differences():
     assert len(order) == 60 and all(a != b for a, b in zip(order, order[1:])) == is_hub, order
 
     tested = {row for row, *_ in DIFFERENCES} | {"`version` in `INFO`", "members of a queue group"}
-    table = (Path(__file__).parents[2] / "docs/nats.md").read_text().split("## Coming from nats-server")[1]
+    table = (Path(__file__).parents[2] / "docs/guides/nats.md").read_text().split("## Coming from nats-server")[1]
     documented = {row.split("|")[1].strip() for row in table.splitlines() if row.startswith("| ")} - {""}
     documented = {row for row in documented if not row.startswith(TESTED_ELSEWHERE)}
     assert tested == documented, tested ^ documented

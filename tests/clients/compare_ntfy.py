@@ -1,6 +1,6 @@
 """Sends the same requests to the hub and to ntfy, and prints `ok` or the difference for each.
 
-Usage: compare_ntfy.py HUB_ADDRESS NTFY_ADDRESS docs/http.md. Both servers must run in UTC.
+Usage: compare_ntfy.py HUB_ADDRESS NTFY_ADDRESS docs/reference/http-api.md. Both servers must run in UTC.
 A deliberate difference names its row in the documentation and what the hub answers, and fails if ntfy answers the same.
 """
 import datetime

@@ -1,5 +1,5 @@
 //! The service `normalize`: brings the name of a person or an organisation to one canonical form, by a few
-//! rules and short tables. docs/normalize.md describes the rules.
+//! rules and short tables. docs/reference/normalize-service.md describes the rules.
 //!
 //! It does the common cases of European names and legal forms. It looks nothing up, so it is wrong wherever a
 //! name is an exception: `MACARTHUR` becomes `Macarthur`. Names of other parts of the world are only trimmed

@@ -7,7 +7,7 @@ use uuid::Uuid;
 /// An event. Its fields are the payload.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-#[allow(missing_docs)] // the fields are described in docs/protocol.md
+#[allow(missing_docs)] // the fields are described in docs/reference/protocol.md
 pub enum SysEvent<'a> {
     ClientOpened {
         client_id: Uuid,

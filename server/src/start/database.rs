@@ -230,7 +230,7 @@ pub fn with_recovery(error: Error, data_dir: &Path, store: Option<&Address>) -> 
         (None, Kind::Damaged | Kind::Other) => anyhow!(
             "cannot open the database: {error}. To restore a backup, move {file}* to another directory and copy the backup \
              to {file}. To start an empty hub without accounts instead, move those files, including the .lock file, and delete {marker}. To recover \
-             without a backup, see docs/history.md"
+             without a backup, see docs/guides/retention.md"
         ),
         (None, _) => anyhow!("cannot open the database: {error}"),
     }

@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The latency limit of `docs/performance.md`.
+/// The latency limit of `docs/internals/benchmarks.md`.
 const LIMIT: Duration = Duration::from_millis(100);
 /// The latency limit beside a fan-out of the largest messages.
 const BULK_LIMIT: Duration = Duration::from_millis(300);

@@ -54,7 +54,7 @@ fn the_documented_bridge_moves_all_retained_messages() {
     old.process().signal(Signal::TERM);
     old.finish().ok();
 
-    let paragraphs = include_str!("../../../docs/mqtt.md").split("\n\n");
+    let paragraphs = include_str!("../../../docs/guides/mqtt.md").split("\n\n");
     let recipe = paragraphs.filter(|text| text.contains("    connection ")).collect::<String>();
     let recipe = recipe.replace("    ", "").replace("127.0.0.1:7411", &hub.addr().to_string());
     let _bridge = start(&(recipe.replace("TOKEN", &hub.token()) + "\n"));

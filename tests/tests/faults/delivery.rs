@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-/// docs/cluster.md: a subscription is confirmed after 250 ms if a server does not respond.
+/// docs/guides/high-availability.md: a subscription is confirmed after 250 ms if a server does not respond.
 const CONFIRMED: Duration = Duration::from_millis(250);
 
 /// A message that a client has published. Its `id` is also what its data starts with.

@@ -22,7 +22,7 @@ macro_rules! promises {
 pub(crate) use promises;
 
 promises! {
-    "protocol.md":
+    "reference/protocol.md":
     ONE_ANSWER "A command with an `id` gets exactly one answer, whose first key is `re`.",
     ORDER "Messages of one publisher on one channel arrive in the order in which they were published.",
     COUNTED "`seq` counts the messages of that origin on that channel, without gaps.",
@@ -38,9 +38,9 @@ promises! {
     REQUESTS "If a provider disconnects before it answers, the request goes to another one",
     REQUEST_TIME "| time limit of a request | 5 s; at most 1 h | `timeout_ms` | `timeout`; `bad-argument` |",
     EVENTS "Each server reports the events of the whole cluster to its own clients.",
-    "guarantees.md":
+    "reference/guarantees.md":
     LOSS_SHOWS "A subscriber that misses messages sees a jump in `seq`, the notice `gap`, or the end of its connection.",
-    "cluster.md":
+    "guides/high-availability.md":
     REACHES_ALL "A message published on one server reaches the subscribers on all servers once each",
     ONE_MEMBER "each message goes to at most one member, if possible on the publisher's server.",
     SUBSCRIBE_TIME "`subscribe` is answered when all linked servers know of the subscription, or after 250 ms",

@@ -10,9 +10,9 @@ pub type Time = Duration;
 
 /// A message was under way for less than this when a fault struck. A guess, generous for slow machines.
 const UNDER_WAY: Duration = Duration::from_secs(5);
-/// A link survives a silence of 5 s (docs/cluster.md), and heartbeats may have been late before a pause began.
+/// A link survives a silence of 5 s (docs/guides/high-availability.md), and heartbeats may have been late before a pause began.
 const SHORT: Duration = Duration::from_millis(3500);
-/// docs/cluster.md: "Ten seconds after it heals, all servers agree again."
+/// docs/guides/high-availability.md: "Ten seconds after it heals, all servers agree again."
 pub const AGREED: Duration = Duration::from_secs(10);
 
 /// What can be done to a server.
@@ -172,7 +172,7 @@ impl Record {
             let begun = match trouble.fault {
                 // It delivers everything before it stops. The next run has to find the others first.
                 Fault::Drain => trouble.gone.is_some_and(|gone| gone <= sent),
-                // docs/cluster.md replaces a link after 5 s of silence, so a shorter one costs nothing. Only a
+                // docs/guides/high-availability.md replaces a link after 5 s of silence, so a shorter one costs nothing. Only a
                 // subscription may be confirmed before this server knows of it.
                 Fault::Pause if trouble.healed.is_none_or(|healed| healed - trouble.from < SHORT) => {
                     trouble.from <= since + UNDER_WAY && trouble.from <= sent + UNDER_WAY

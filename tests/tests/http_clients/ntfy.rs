@@ -20,7 +20,7 @@ fn the_hub_differs_from_ntfy_only_as_documented() {
     let hub = hub::builder().env("TZ", "UTC").start();
     wait::until("ntfy", || TcpStream::connect(addr).ok());
 
-    let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/http.md");
+    let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/http-api.md");
     let Some(mut script) = python("compare_ntfy.py", &[&hub.addr().to_string(), &addr.to_string(), docs])
     else {
         return;
@@ -35,7 +35,8 @@ fn the_hub_differs_from_ntfy_only_as_documented() {
 #[test]
 fn the_import_recipe_keeps_every_field_of_a_notification() {
     let Some(mut jq) = program("jq") else { return };
-    let recipes = include_str!("../../../docs/recipes.md").split_once("## Moving from ntfy").unwrap().1;
+    let recipes =
+        include_str!("../../../docs/guides/recipes.md").split_once("## Moving from ntfy").unwrap().1;
     let filter = recipes.split_once("jq -c '").unwrap().1.split_once('\'').unwrap().0;
 
     // A hub stands in for ntfy: the test above shows that their polls are equal.

@@ -223,7 +223,7 @@ fn the_documents_show_a_screen_as_it_is() {
     bob.types("us-1 is next, tell them when it is d");
     status_has(&bob, " ms · connected · 1 server");
     assert_screen(&bob, "tour");
-    for document in ["docs/terminal.md", "README.md"] {
+    for document in ["docs/guides/terminal.md", "README.md"] {
         holds_the_tour(document);
     }
 }

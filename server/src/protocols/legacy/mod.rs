@@ -1,5 +1,5 @@
 //! Protocols of older systems, for clients that still use them. Each translates between its own bytes and the hub's
-//! commands and replies. Operations and services do the work, as for all other protocols. `docs/legacy.md`
+//! commands and replies. Operations and services do the work, as for all other protocols. `docs/reference/legacy-protocols.md`
 //! describes the bytes.
 
 pub mod blob;

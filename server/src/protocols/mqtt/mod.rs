@@ -1,4 +1,4 @@
-//! MQTT 3.1, 3.1.1 and 5. Topics are channels, and shared subscriptions are groups. `docs/mqtt.md` says what clients see.
+//! MQTT 3.1, 3.1.1 and 5. Topics are channels, and shared subscriptions are groups. `docs/guides/mqtt.md` says what clients see.
 //!
 //! A client begins in [`connect`] and goes on in [`connection`]. Messages reach it through its [`session`].
 //! [`sessions`] stores those that outlive their connection. Messages with QoS 0 are encoded once for all subscribers.

@@ -1,5 +1,5 @@
 //! The client protocol of NATS, without JetStream. Subjects are channels, queue groups are groups, and a request reaches
-//! subscribers or a service of the hub. This file has one client's connection; `docs/nats.md` says what clients see.
+//! subscribers or a service of the hub. This file has one client's connection; `docs/guides/nats.md` says what clients see.
 
 mod info;
 mod options;

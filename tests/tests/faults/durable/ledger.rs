@@ -8,21 +8,21 @@ use crate::record::Time;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 promises! {
-    "history.md":
+    "guides/retention.md":
     CURSOR "what you missed comes first, then everything new, without a gap",
-    "client.md":
+    "reference/cli.md":
     DELIVERED_ONCE "and nothing comes twice",
     ORDER "Messages to durable channels keep their order, and are stored once.",
-    "protocol.md":
+    "reference/protocol.md":
     JOB_DONE "Every message is done at least once",
     ACK_IS_FINAL "`ack` and `nack` are answered once they are committed.",
     SCHEDULE_ONCE "exactly once if the channel is durable",
     CANCELLED "cancel a message that was to be published later",
-    "access.md":
+    "guides/authentication.md":
     REVOKED "it is committed and then takes effect, or it fails with `storage`",
-    "mqtt.md":
+    "guides/mqtt.md":
     SESSION "A client may come back to any of them, and gets what it missed",
-    "http.md":
+    "reference/http-api.md":
     ATTACHMENT "Files are stored in the database, so every server serves them",
 }
 

@@ -1,5 +1,5 @@
 //! Conversations of sessions with a hub in this process: lines in, lines out, as both shells see
-//! them. And the parts of `docs/terminal.md` that come from the code.
+//! them. And the parts of `docs/guides/terminal.md` that come from the code.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,14 +23,14 @@ mod support;
 /// How long something may take that is bound to happen. Reached only by a defect.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Compares the part of `docs/terminal.md` between `<!-- name -->` and `<!-- /name -->` with what it should
+/// Compares the part of `docs/guides/terminal.md` between `<!-- name -->` and `<!-- /name -->` with what it should
 /// be. With `UPDATE_DOCS=1` it writes that part instead.
 pub fn check_part(name: &str, wanted: &str) {
     /// Several tests renew parts of one file.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/terminal.md");
-    let text = std::fs::read_to_string(&path).expect("docs/terminal.md is there");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/terminal.md");
+    let text = std::fs::read_to_string(&path).expect("docs/guides/terminal.md is there");
     let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
     let (before, rest) = text.split_once(&start).expect("the part's start is marked");
     let (now, after) = rest.split_once(&end).expect("the part's end is marked");
@@ -39,11 +39,11 @@ pub fn check_part(name: &str, wanted: &str) {
     }
     assert!(
         std::env::var_os("UPDATE_DOCS").is_some(),
-        "the part `{name}` of docs/terminal.md is old: renew it with\n  \
+        "the part `{name}` of docs/guides/terminal.md is old: renew it with\n  \
          UPDATE_DOCS=1 cargo test -p hubbub-client --bin hubbub terminal::"
     );
     std::fs::write(&path, format!("{before}{start}{wanted}\n{end}{after}"))
-        .expect("docs/terminal.md is written");
+        .expect("docs/guides/terminal.md is written");
 }
 
 struct Talker(Session);

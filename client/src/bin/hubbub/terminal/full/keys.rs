@@ -1,5 +1,5 @@
 //! The key table: every action of the full-screen terminal with its name in the configuration, its default
-//! keys, and one line of help. The help, `docs/terminal.md` and the configuration's `[keys]` all come from
+//! keys, and one line of help. The help, `docs/guides/terminal.md` and the configuration's `[keys]` all come from
 //! [`KEYS`]. [`chord`] parses keys, [`keymap`] finds the action of a key. The actions themselves are in
 //! `app/press.rs`.
 
@@ -237,7 +237,7 @@ pub const KEYS: &[Row] = {
     ]
 };
 
-/// The default keys as Markdown, one table for each mode, for `docs/terminal.md`.
+/// The default keys as Markdown, one table for each mode, for `docs/guides/terminal.md`.
 #[cfg(test)]
 pub fn markdown() -> String {
     let usual = Keymap::default();
