@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 promises! {
     "guides/retention.md":
     CURSOR "what you missed comes first, then everything new, without a gap",
-    "reference/cli.md":
+    "reference/rust-client.md":
     DELIVERED_ONCE "and nothing comes twice",
     ORDER "Messages to durable channels keep their order, and are stored once.",
     "reference/protocol.md":
