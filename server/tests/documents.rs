@@ -31,13 +31,13 @@ fn cell(text: &str) -> String {
 }
 
 #[test]
-fn operations_has_the_table_of_options() {
+fn configuration_has_the_table_of_options() {
     let mut table = "| option | default | meaning |\n|---|---|---|\n".to_owned();
     for option in OPTIONS {
         let (value, default, about) = (cell(option.value), cell(option.default), cell(option.about));
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
     }
-    check_part("guides/operations.md", "options", &table);
+    check_part("reference/configuration.md", "options", &table);
 }
 
 #[test]

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 HUB, NTFY = sys.argv[1:3]
 with open(sys.argv[3]) as file:
     TABLE = file.read().split("### Differences from ntfy")[1].split("\n#")[0]
-DOCUMENTED = {row.split("|")[1].strip() for row in TABLE.splitlines() if row.startswith("| ")} - {"subject"}
+DOCUMENTED = {row.split("|")[1].strip() for row in TABLE.splitlines() if row.startswith("| ")} - {"Feature"}
 TESTED = set()
 TOPICS = (f"t{n}" for n in itertools.count())
 

@@ -11,19 +11,19 @@ promises! {
     "guides/retention.md":
     CURSOR "what you missed comes first, then everything new, without a gap",
     "reference/rust-client.md":
-    DELIVERED_ONCE "and nothing comes twice",
-    ORDER "Messages to durable channels keep their order, and are stored once.",
+    DELIVERED_ONCE "no message is delivered twice",
+    ORDER "Messages to durable channels stay in order and are stored exactly once.",
     "reference/protocol.md":
-    JOB_DONE "Every message is done at least once",
-    ACK_IS_FINAL "`ack` and `nack` are answered once they are committed.",
+    JOB_DONE "Every job is processed at least once.",
+    ACK_IS_FINAL "The replies to `ack` and `nack` are sent after the commit.",
     SCHEDULE_ONCE "exactly once if the channel is durable",
-    CANCELLED "cancel a message that was to be published later",
+    CANCELLED "`cancel` prevents a scheduled message from being published.",
     "guides/authentication.md":
     REVOKED "it is committed and then takes effect, or it fails with `storage`",
     "guides/mqtt.md":
     SESSION "A client may come back to any of them, and gets what it missed",
     "reference/http-api.md":
-    ATTACHMENT "Files are stored in the database, so every server serves them",
+    ATTACHMENT "Attachments are stored in the database, so every server can serve them",
 }
 
 /// The number of servers, and of subscribers to the pattern.
