@@ -1,4 +1,4 @@
-# Rules for Prometheus: promtool check rules alerts.yml
+# Prometheus alerting rules. Validate with: promtool check rules alerts.yml
 groups:
   - name: hubbub
     rules:
@@ -7,25 +7,25 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Clients go on at another server, if there is one. See: hubbubd status"
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Clients fail over to another server, if one is available. Run hubbubd status for details."
       - alert: HubbubRefusesClients
         expr: increase(hubbub_clients_refused_total[5m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is full"
-          description: "It has reached max-clients, or is short of memory or of file descriptors."
+          summary: "{{ $labels.instance }} is rejecting connections"
+          description: "The server has reached max-clients, or is low on memory or file descriptors."
       - alert: HubbubSlowConsumers
         expr: increase(hubbub_slow_consumers_total[15m]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "Clients of {{ $labels.instance }} read too slowly"
-          description: "They were closed. To see which: hubbub clients closed"
+          summary: "{{ $labels.instance }} is disconnecting slow consumers"
+          description: "Run hubbub clients closed to list the affected clients."
       - alert: HubbubNotLinked
-        # For one cluster in this job: each server has a link to each other one.
+        # Assumes one cluster per job, in which every server links to every other server.
         expr: hubbub_peers < on (job) group_left () (count by (job) (hubbub_peers) - 1)
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no link to some of the other servers"
-          description: "Their clients do not hear each other. To see which: hubbub servers"
+          summary: "{{ $labels.instance }} is not linked to all of its peers"
+          description: "Messages are not forwarded between unlinked servers. Run hubbub servers to see the state of each peer."
