@@ -175,7 +175,7 @@ DIFFERENCES = [
     ("subject", "SUB c\0 2|PUB c\0 0|", "MSG c\0 2", "MSG c%00 2"),
     ("a line that is not UTF-8", "PUB a \xff 0|", "MSG a 1 \xff 0", "-ERR 'Parser Error: a line must be UTF-8'|CLOSED"),
     ("a message or subscription beyond a limit", "PUB a " + "x" * 2000 + " 0|", "MSG a 1", DENIED + 'Publish to "a" ('),
-    ("id of a subscription", f"SUB b {'x' * 257}|PUB b 0|", "MSG b xxx", DENIED),
+    ("subscription ID", f"SUB b {'x' * 257}|PUB b 0|", "MSG b xxx", DENIED),
     ("reserved names", "SUB $sys.a 2|PUB $sys.a 0|", "MSG $sys.a 2", DENIED),
     ("reserved names", "PUB a _R_.a 0|", DENIED, "MSG a 1 _R_.a 0"),
     ("reserved names", "PUB a $JS.ACK.a 0|", DENIED, "MSG a 1 $JS.ACK.a 0"),
@@ -186,18 +186,18 @@ DIFFERENCES = [
         ("headers", hpub(block), "HMSG a 1", DENIED)
         for block in ("x", "NATS/1.1||", "NATS/1.0|A||", "NATS/1.0|A: \xff||", "NATS/1.0|" + "A: 1|" * 57 + "|")
     ],
-    ("spelling of a message", "PUB a 01|x", "MSG a 1 01|x|", "MSG a 1 1|x|"),
-    ("spelling of a message", hpub("NATS/1.0|A:1||"), "HMSG a 1 17 18|NATS/1.0|A:1||x|", "HMSG a 1 18 19|NATS/1.0|A: 1||x|"),
+    ("message formatting", "PUB a 01|x", "MSG a 1 01|x|", "MSG a 1 1|x|"),
+    ("message formatting", hpub("NATS/1.0|A:1||"), "HMSG a 1 17 18|NATS/1.0|A:1||x|", "HMSG a 1 18 19|NATS/1.0|A: 1||x|"),
     *[
-        ("spelling of a message", hpub(block), "HMSG a 1", "MSG a 1 1|x|")
+        ("message formatting", hpub(block), "HMSG a 1", "MSG a 1 1|x|")
         for block in ("NATS/1.0||", "NATS/1.0 x||", "NATS/1.0|A B: 1||", "NATS/1.0|\xc3\xbc: 1||")
     ],
     ("a second `CONNECT`", "CONNECT {}|SUB b 2|PUB a 0||PUB b 0|", "MSG b 2", "MSG a 1"),
     ("JSON", 'CONNECT {"name":"\\ud800"}|SUB b 2|PUB b 0|', "MSG b 2", "CLOSED"),
     ("JSON", 'INFO {"port":"x"}|PUB a 0|', "CLOSED", "MSG a 1"),
     ("`HMSG` from a client", "HMSG a 1 0 0||PUB a 0|", "MSG a 1", UNKNOWN),
-    ("blanks and text after an operation's name", f"PUB{' ' * 5000}a 0|", "MSG a 1", "-ERR 'maximum control line"),
-    ("subscriptions of a client", "".join(f"SUB b {n}|" for n in range(2, 10_002)) + "PUB a 0|", "MSG a 1", DENIED),
+    ("padding in a control line", f"PUB{' ' * 5000}a 0|", "MSG a 1", "-ERR 'maximum control line"),
+    ("subscriptions per client", "".join(f"SUB b {n}|" for n in range(2, 10_002)) + "PUB a 0|", "MSG a 1", DENIED),
     ("a request to `echo` or another built-in service", "SUB r 2|PUB echo r 2|ab", "HMSG r 2 ", "MSG r 2 2|ab|"),
     (
         "JetStream, key-value and object stores",
@@ -226,7 +226,7 @@ def check_differences():
     assert len(order) == 60 and all(a != b for a, b in zip(order, order[1:])) == is_hub, order
 
     tested = {row for row, *_ in DIFFERENCES} | {"`version` in `INFO`", "members of a queue group"}
-    table = (Path(__file__).parents[2] / "docs/guides/nats.md").read_text().split("## Coming from nats-server")[1]
+    table = (Path(__file__).parents[2] / "docs/guides/nats.md").read_text().split("## Migrate from nats-server")[1]
     documented = {row.split("|")[1].strip() for row in table.splitlines() if row.startswith("| ")} - {""}
     documented = {row for row in documented if not row.startswith(TESTED_ELSEWHERE)}
     assert tested == documented, tested ^ documented

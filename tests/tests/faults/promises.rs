@@ -43,8 +43,8 @@ promises! {
     "guides/high-availability.md":
     REACHES_ALL "A message published on one server reaches the subscribers on all servers once each",
     ONE_MEMBER "each message goes to at most one member, if possible on the publisher's server.",
-    SUBSCRIBE_TIME "`subscribe` is answered when all linked servers know of the subscription, or after 250 ms",
-    LIST_TIME "Each server has a second to answer;",
+    SUBSCRIBE_TIME "`subscribe` is acknowledged when all linked servers have confirmed the subscription, or after 250 ms",
+    LIST_TIME "Each server has one second to respond",
     CLOSED_ONCE "each of its clients is reported as closed once",
     AGREE "Ten seconds after it heals, all servers agree again.",
 }

@@ -21,7 +21,7 @@ promises! {
     "guides/authentication.md":
     REVOKED "it is committed and then takes effect, or it fails with `storage`",
     "guides/mqtt.md":
-    SESSION "A client may come back to any of them, and gets what it missed",
+    SESSION "A client can reconnect to any server and receives the messages it missed",
     "reference/http-api.md":
     ATTACHMENT "Attachments are stored in the database, so every server can serve them",
 }
