@@ -36,7 +36,7 @@ fn the_hub_differs_from_ntfy_only_as_documented() {
 fn the_import_recipe_keeps_every_field_of_a_notification() {
     let Some(mut jq) = program("jq") else { return };
     let recipes =
-        include_str!("../../../docs/guides/recipes.md").split_once("## Moving from ntfy").unwrap().1;
+        include_str!("../../../docs/guides/recipes.md").split_once("## Migrate from ntfy").unwrap().1;
     let filter = recipes.split_once("jq -c '").unwrap().1.split_once('\'').unwrap().0;
 
     // A hub stands in for ntfy: the test above shows that their polls are equal.
