@@ -1,0 +1,349 @@
+//! Runs the documentation's examples against a real hub, and checks its links.
+
+#![allow(clippy::unwrap_used)]
+
+use hubbub_tests::prerequisite::program;
+use hubbub_tests::{binaries, wait, Encoding, Hub, Program};
+use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+const EXAMPLES_PAGE: &str = "docs/guides/publish-and-subscribe.md";
+/// The message that every publisher on [`EXAMPLES_PAGE`] sends.
+const MESSAGE: &str = "Build 512 failed";
+
+/// A parsed Markdown file.
+#[derive(Default)]
+struct Page {
+    /// The anchors that GitHub generates for the headings.
+    anchors: BTreeSet<String>,
+    /// The destinations of all links and images, except external ones.
+    links: Vec<String>,
+    code_blocks: Vec<CodeBlock>,
+}
+
+struct CodeBlock {
+    /// The anchor of the nearest preceding heading.
+    section: String,
+    language: String,
+    source: String,
+}
+
+impl Page {
+    /// Reads the file at `path`, which is absolute or relative to the repository root.
+    fn read(path: impl AsRef<Path>) -> Page {
+        Page::parse(&fs::read_to_string(repository_root().join(path)).unwrap())
+    }
+
+    fn parse(markdown: &str) -> Page {
+        let mut page = Page::default();
+        let mut slug_counts = HashMap::new();
+        let mut section = String::new();
+        let mut language = String::new();
+        let mut text = String::new();
+
+        for event in Parser::new_ext(markdown, Options::ENABLE_TABLES) {
+            match event {
+                Event::Text(fragment) | Event::Code(fragment) => text.push_str(&fragment),
+                Event::Start(Tag::Heading { .. }) => text.clear(),
+                Event::End(TagEnd::Heading(_)) => {
+                    section = slug(&text);
+                    let count = slug_counts.entry(section.clone()).or_insert(0);
+                    if *count > 0 {
+                        section = format!("{section}-{count}");
+                    }
+                    *count += 1;
+                    page.anchors.insert(section.clone());
+                }
+                Event::Start(Tag::CodeBlock(kind)) => {
+                    text.clear();
+                    language = match kind {
+                        CodeBlockKind::Fenced(info) => info.into_string(),
+                        CodeBlockKind::Indented => String::new(),
+                    };
+                }
+                Event::End(TagEnd::CodeBlock) => page.code_blocks.push(CodeBlock {
+                    section: section.clone(),
+                    language: language.clone(),
+                    source: text.clone(),
+                }),
+                Event::Start(Tag::Link { link_type: LinkType::Email, .. }) => {}
+                Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. })
+                    if !dest_url.contains(':') =>
+                {
+                    page.links.push(dest_url.into_string());
+                }
+                _ => {}
+            }
+        }
+        page
+    }
+
+    /// Returns the code blocks in `language` under the heading with the anchor `section`.
+    ///
+    /// Panics unless there are exactly `N`, so that a new block cannot remain untested.
+    #[track_caller]
+    fn code<const N: usize>(&self, section: &str, language: &str) -> [&str; N] {
+        let sources: Vec<&str> = self
+            .code_blocks
+            .iter()
+            .filter(|block| block.section == section && block.language == language)
+            .map(|block| block.source.as_str())
+            .collect();
+        assert_eq!(sources.len(), N, "number of {language} blocks in #{section}");
+        sources.try_into().unwrap()
+    }
+}
+
+/// Converts a heading to an anchor by GitHub's rules.
+fn slug(heading: &str) -> String {
+    heading
+        .to_lowercase()
+        .replace(' ', "-")
+        .chars()
+        .filter(|&c| c.is_alphanumeric() || c == '-' || c == '_')
+        .collect()
+}
+
+fn repository_root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().canonicalize().unwrap()
+}
+
+/// Lists the files under `root`, excluding Git metadata, build output and installed packages.
+fn source_files(root: PathBuf) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut directories = vec![root];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).unwrap() {
+            let entry = entry.unwrap();
+            let path = entry.path();
+            let is_excluded = [".git", "target", "node_modules"].iter().any(|name| path.ends_with(name))
+                || path.join("CACHEDIR.TAG").exists();
+            if is_excluded {
+                continue;
+            }
+
+            if entry.file_type().unwrap().is_dir() {
+                directories.push(path);
+            } else {
+                files.push(path);
+            }
+        }
+    }
+    files.sort();
+    files
+}
+
+fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Resolves a relative link in `file` to the canonical path of its target.
+///
+/// Fails if the target does not exist, or if it is a Markdown file that lacks the link's anchor.
+fn resolve(file: &Path, link: &str) -> Result<PathBuf, String> {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if path.is_empty() { file.to_owned() } else { file.parent().unwrap().join(path) };
+    let target = target.canonicalize().map_err(|error| format!("{link}: {error}"))?;
+
+    if !anchor.is_empty() && is_markdown(&target) && !Page::read(&target).anchors.contains(anchor) {
+        return Err(format!("{link}: no such heading"));
+    }
+    Ok(target)
+}
+
+/// Finds the paths of documentation pages in source code, each with its anchor if it has one.
+fn mentioned_pages(source: &str) -> impl Iterator<Item = &str> {
+    source
+        .split(|c: char| !c.is_ascii_alphanumeric() && !"/.-_#:".contains(c))
+        .filter(|word| !word.contains("://"))
+        .filter_map(|word| Some(word[word.find("docs/")?..].trim_end_matches(['.', ':'])))
+        .filter(|path| path.ends_with(".md") || path.contains(".md#"))
+}
+
+#[test]
+fn markdown_links_resolve() {
+    let mut checked = 0;
+    let mut errors = Vec::new();
+    for file in source_files(repository_root()).iter().filter(|file| is_markdown(file)) {
+        for link in Page::read(file).links {
+            checked += 1;
+            if let Err(error) = resolve(file, &link) {
+                errors.push(format!("{}: {error}", file.display()));
+            }
+        }
+    }
+    assert!(checked > 100, "found only {checked} links");
+    assert!(errors.is_empty(), "broken links:\n{}", errors.join("\n"));
+}
+
+#[test]
+fn pages_mentioned_in_sources_exist() {
+    let root = repository_root();
+    let readme = root.join("README.md");
+    let mut checked = 0;
+    let mut errors = Vec::new();
+    for file in source_files(root).iter().filter(|file| !is_markdown(file)) {
+        // Skip binary files.
+        let Ok(source) = fs::read_to_string(file) else { continue };
+        for path in mentioned_pages(&source) {
+            checked += 1;
+            // The paths are relative to the repository root, like the links in the README.
+            if let Err(error) = resolve(&readme, path) {
+                errors.push(format!("{}: {error}", file.display()));
+            }
+        }
+    }
+    assert!(checked > 0, "found no paths");
+    assert!(errors.is_empty(), "missing pages:\n{}", errors.join("\n"));
+}
+
+#[test]
+fn index_lists_every_page() {
+    let docs = repository_root().join("docs");
+    let index = docs.join("README.md");
+    let listed: BTreeSet<PathBuf> =
+        Page::read(&index).links.iter().filter_map(|link| resolve(&index, link).ok()).collect();
+
+    let mut unlisted = source_files(docs);
+    unlisted.retain(|file| is_markdown(file) && *file != index && !listed.contains(file));
+    assert!(unlisted.is_empty(), "missing from docs/README.md: {unlisted:#?}");
+}
+
+#[test]
+fn anchors_follow_github_rules() {
+    let page =
+        Page::parse("# The hub's `--keep` rule\n## QoS 2 & Café\n## Setup\n## Setup\n```\n# code\n```");
+    assert_eq!(Vec::from_iter(page.anchors), ["qos-2--café", "setup", "setup-1", "the-hubs---keep-rule"]);
+}
+
+#[test]
+fn missing_files_and_anchors_are_detected() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("page.md");
+    fs::write(&file, "# Setup\n").unwrap();
+
+    for link in ["#setup", "page.md", "page.md#setup"] {
+        assert!(resolve(&file, link).is_ok(), "{link}");
+    }
+    for link in ["#other", "other.md", "page.md#other"] {
+        assert!(resolve(&file, link).is_err(), "{link}");
+    }
+}
+
+/// Starts `command` in the hub's temporary directory, with `hubbub` in `PATH` and `HUBBUB_SERVER` set.
+fn start(hub: &Hub, mut command: Command) -> Program {
+    for (name, _) in env::vars_os() {
+        if name.to_string_lossy().starts_with("HUBBUB_") {
+            command.env_remove(name);
+        }
+    }
+
+    let mut path = vec![binaries::hubbub().parent().unwrap().to_owned()];
+    path.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+    command
+        .current_dir(hub.dir())
+        .env("PATH", env::join_paths(path).unwrap())
+        .env("HUBBUB_SERVER", hub.addr().to_string())
+        // Ignore the developer's saved logins and HTTP proxy.
+        .env("XDG_CONFIG_HOME", hub.dir())
+        .env("no_proxy", "*");
+    Program::start(command)
+}
+
+/// Runs a subscriber and then a publisher, and asserts that the subscriber prints [`MESSAGE`].
+fn assert_delivery(subscribe: Command, publish: Command) {
+    let hub = Hub::start();
+    let mut subscriber = start(&hub, subscribe);
+    let process = subscriber.process();
+    wait::until("the subscription", || (hub.stat("subscriptions") > 0 || !process.is_alive()).then_some(()));
+    assert!(process.is_alive(), "the subscriber exited: {:?}", subscriber.finish());
+
+    start(&hub, publish).finish().ok();
+    while !subscriber.must_line().contains(MESSAGE) {}
+}
+
+/// Runs the two shell commands in `section` of [`EXAMPLES_PAGE`].
+fn run_shell_example(section: &str) {
+    let [subscribe, publish] = Page::read(EXAMPLES_PAGE).code(section, "sh").map(|source| {
+        // With `exec`, killing the process at the end of the test leaves no orphan.
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("exec {source}"));
+        shell
+    });
+    assert_delivery(subscribe, publish);
+}
+
+/// Saves the two programs in `section` of [`EXAMPLES_PAGE`] as files, and runs them with `interpreter`.
+fn run_script_example(section: &str, language: &str, interpreter: &str, extension: &str) {
+    let Some(mut subscribe) = program(interpreter) else { return };
+    let Some(mut publish) = program(interpreter) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let save = |name: &str, source: &str| {
+        let path = directory.path().join(name).with_extension(extension);
+        fs::write(&path, source).unwrap();
+        path
+    };
+
+    let page = Page::read(EXAMPLES_PAGE);
+    let [subscriber_source, publisher_source] = page.code(section, language);
+    subscribe.arg(save("subscribe", subscriber_source));
+    publish.arg(save("publish", publisher_source));
+    assert_delivery(subscribe, publish);
+}
+
+#[test]
+fn hubbub_example_delivers_message() {
+    run_shell_example("with-hubbub");
+}
+
+#[test]
+fn curl_example_delivers_message() {
+    if program("curl").is_some() {
+        run_shell_example("with-curl");
+    }
+}
+
+#[test]
+fn python_example_delivers_message() {
+    run_script_example("python", "python", "python3", "py");
+}
+
+#[test]
+fn javascript_example_delivers_message() {
+    run_script_example("javascript", "js", "node", "mjs");
+}
+
+/// Runs the approval recipe for `version`, sends `reply`, and returns the script's exit code.
+///
+/// Instead of running `make`, the script appends its arguments to `make.log` in the hub's directory.
+fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
+    let mut approver = hub.client(Encoding::Json);
+    approver.ask("subscribe deploys").ok();
+
+    let page = Page::read("docs/guides/recipes.md");
+    let [recipe] = page.code("require-approval-for-a-deployment", "sh");
+    let script = format!("make() {{ echo \"$*\" >>make.log; }}\n{recipe}");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script, "deploy.sh", version]);
+    let deployment = start(hub, shell);
+
+    // The request ends with the name of the reply channel.
+    let request = approver.message();
+    let channel = request.get("data").as_str().unwrap().rsplit(' ').next().unwrap();
+    approver.ask(&format!("publish {channel} {reply}")).ok();
+    deployment.finish().code
+}
+
+#[test]
+fn approval_recipe_deploys_only_when_approved() {
+    let hub = Hub::start();
+    assert_eq!(run_approval_recipe(&hub, "4.1", "yes"), Some(0));
+    // The first approval is still in the history, and must not apply to later runs.
+    assert_eq!(run_approval_recipe(&hub, "4.2", "NO, stop!"), Some(1));
+    assert_eq!(run_approval_recipe(&hub, "4.3", "yes, but not today"), Some(1));
+
+    assert_eq!(fs::read_to_string(hub.dir().join("make.log")).unwrap(), "deploy VERSION=4.1\n");
+}
