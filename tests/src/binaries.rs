@@ -9,37 +9,41 @@ static BUILDING: Mutex<()> = Mutex::new(());
 /// The path of `hubbubd`. The variable selects another build, such as a release.
 pub fn hubbubd() -> PathBuf {
     let chosen = std::env::var_os("HUBBUB_TESTS_HUBBUBD").map(PathBuf::from);
-    chosen.unwrap_or_else(|| find("hubbubd", "hubbub-server"))
+    chosen.unwrap_or_else(|| find("hubbubd", &["--package", "hubbub-server"]))
 }
 
 /// The path of `hubbub`.
 pub fn hubbub() -> PathBuf {
-    find("hubbub", "hubbub-client")
+    find("hubbub", &["--package", "hubbub-client"])
 }
 
-fn find(name: &str, package: &str) -> PathBuf {
+/// Returns the path of an example program of the client library.
+pub fn example(name: &str) -> PathBuf {
+    find(&format!("examples/{name}"), &["--package", "hubbub-client", "--example", name])
+}
+
+fn find(name: &str, build_args: &[&str]) -> PathBuf {
     let test = std::env::current_exe().expect("a running test knows its own path");
     // target/<profile>/deps/<test>
     let profile_dir = test.ancestors().nth(2).expect("cargo puts tests two folders deep").to_owned();
     let path = profile_dir.join(name);
     let _one_at_a_time = BUILDING.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     if !path.exists() {
-        build(package, &profile_dir);
+        build(build_args, &profile_dir);
     }
     assert!(path.exists(), "{} is missing; cargo test --workspace builds it", path.display());
     path
 }
 
-fn build(package: &str, profile_dir: &Path) {
+fn build(args: &[&str], profile_dir: &Path) {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).args(["build", "--quiet", "--package", package]);
+    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).args(["build", "--quiet"]).args(args);
     if profile_dir.ends_with("release") {
         cargo.arg("--release");
     }
     if let Some(target) = profile_dir.parent() {
         cargo.arg("--target-dir").arg(target);
     }
-    let status =
-        cargo.status().unwrap_or_else(|e| panic!("{package} is not built, and cargo cannot run: {e}"));
-    assert!(status.success(), "cargo could not build {package}");
+    let status = cargo.status().unwrap_or_else(|e| panic!("cannot run {cargo:?}: {e}"));
+    assert!(status.success(), "{cargo:?} failed");
 }

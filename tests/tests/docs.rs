@@ -316,6 +316,43 @@ fn javascript_example_delivers_message() {
     run_script_example("javascript", "js", "node", "mjs");
 }
 
+#[test]
+fn rust_blocks_match_example_files() {
+    let files = ["subscribe.rs", "publish.rs"]
+        .map(|name| fs::read_to_string(repository_root().join("client/examples").join(name)).unwrap());
+    assert_eq!(files, Page::read(EXAMPLES_PAGE).code::<2>("rust", "rust"));
+}
+
+#[test]
+fn rust_example_delivers_message() {
+    assert_delivery(Command::new(binaries::example("subscribe")), Command::new(binaries::example("publish")));
+}
+
+#[test]
+fn request_reply_example_prints_response() {
+    let hub = Hub::start();
+    let finished = start(&hub, Command::new(binaries::example("request_reply"))).finish();
+    assert_eq!(finished.ok(), "2 * 21 = 42\n");
+}
+
+#[test]
+fn work_queue_example_retries_failed_job() {
+    let hub = Hub::start();
+    let finished = start(&hub, Command::new(binaries::example("work_queue"))).finish();
+
+    // The retry can come before or after the third job.
+    let mut lines: Vec<&str> = finished.ok().lines().collect();
+    lines.sort_unstable();
+    assert_eq!(
+        lines,
+        [
+            r#"resized "1.png" on attempt 1"#,
+            r#"resized "2.png" on attempt 2"#,
+            r#"resized "3.png" on attempt 1"#
+        ]
+    );
+}
+
 /// Runs the approval recipe for `version`, sends `reply`, and returns the script's exit code.
 ///
 /// Instead of running `make`, the script appends its arguments to `make.log` in the hub's directory.
