@@ -80,7 +80,7 @@ pub fn is_public(request: &Request<'_>) -> bool {
                 [] => true,
                 [name] => name != "metrics",
                 [folder, _] => folder == "static" || folder == "file",
-                _ => false,
+                [directory, ..] => directory == "static",
             }
 }
 

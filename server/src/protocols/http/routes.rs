@@ -275,7 +275,7 @@ impl Session {
                 return Ok(web::respond("index.html", request).await)
             }
             [] | [_] => response::ok(TEXT, format!("{WELCOME}{}\n", server.hub.name)),
-            ["static", name] => return Ok(web::respond(name, request).await),
+            ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
             ["_matrix", "push", "v1", "notify"] => {
                 response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
             }

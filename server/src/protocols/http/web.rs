@@ -87,13 +87,19 @@ mod tests {
 
     #[test]
     fn every_file_of_the_web_client_is_served() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/web");
-        let files =
-            std::fs::read_dir(folder).expect("the folder").map(|file| file.expect("a file").file_name());
-        let mut there: Vec<String> = files.map(|name| name.to_string_lossy().into_owned()).collect();
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
+        let mut pending = vec![root.clone()];
+        let mut on_disk = Vec::new();
+        while let Some(path) = pending.pop() {
+            if path.is_dir() {
+                pending.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            } else {
+                on_disk.push(path.strip_prefix(&root).unwrap().to_string_lossy().into_owned());
+            }
+        }
         let mut served: Vec<&str> = FILES.iter().map(|(name, _)| *name).collect();
-        there.sort();
+        on_disk.sort();
         served.sort_unstable();
-        assert_eq!(there, served);
+        assert_eq!(on_disk, served);
     }
 }
