@@ -1,22 +1,22 @@
 // The page as a whole: it connects, keeps the conversations subscribed, and decides what is shown. The other modules get
 // `app` and ask it for whatever concerns more than themselves.
 
-import { Admin } from "./admin.js";
-import { explain, parse, unquote } from "./commands.js";
-import { Composer, escapeCommand } from "./composer.js";
-import { Connection } from "./connection.js";
-import { $, morph } from "./dom.js";
-import { Door } from "./door.js";
-import { listen } from "./keys.js";
-import { Log, scheduled } from "./log.js";
-import { sanitizePayload } from "./sanitize.js";
-import { Search } from "./search.js";
-import { Settings } from "./settings.js";
-import { heading, people, surroundings } from "./side.js";
-import { State, keyOf, kind, title } from "./state.js";
-import { Switcher } from "./switcher.js";
-import { clock, line } from "./text.js";
-import { welcome } from "./welcome.js";
+import { Admin } from "./views/dashboard/page.js";
+import { explain, parse, unquote } from "./core/command-parser.js";
+import { Composer, escapeCommand } from "./views/composer.js";
+import { Connection } from "./core/connection.js";
+import { $, morph } from "./lib/dom.js";
+import { Door } from "./views/login-form.js";
+import { listen } from "./views/shortcuts.js";
+import { Log, scheduled } from "./views/messages/message-list.js";
+import { sanitizePayload } from "./lib/sanitize.js";
+import { Search } from "./views/search.js";
+import { Settings } from "./views/settings.js";
+import { heading, people, surroundings } from "./views/sidebar.js";
+import { State, keyOf, kind, title } from "./core/conversations.js";
+import { Switcher } from "./views/switcher.js";
+import { clock, line } from "./lib/text.js";
+import { welcome } from "./views/messages/empty-state.js";
 
 const FIRST = 60; // messages that are fetched when a channel is opened
 const MOST = 10_000; // that the hub gives at once

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MAX_ELEMENTS, markdown, plain, word } from "../../server/web/markdown.js";
-import { MAX_TEXT, isActionTarget, parseUrl, sanitize, uploadPath } from "../../server/web/sanitize.js";
-import { visible } from "../../server/web/text.js";
+import { MAX_ELEMENTS, markdown, plain, word } from "../../server/web/lib/markdown.js";
+import { MAX_TEXT, isActionTarget, parseUrl, sanitize, uploadPath } from "../../server/web/lib/sanitize.js";
+import { visible } from "../../server/web/lib/text.js";
 
 const HUB = "https://hub.example";
 const DEEP = "[".repeat(20_000) + "]".repeat(20_000);

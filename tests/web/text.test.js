@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { signs } from "../../server/web/emoji.js";
-import { anywhere, isMarkdown, markdown, marked, plain, word } from "../../server/web/markdown.js";
-import { bytes, count, duration, fit, split, visible, hasNameCharacters } from "../../server/web/text.js";
+import { signs } from "../../server/web/lib/emoji.js";
+import { anywhere, isMarkdown, markdown, marked, plain, word } from "../../server/web/lib/markdown.js";
+import { bytes, count, duration, fit, split, visible, hasNameCharacters } from "../../server/web/lib/text.js";
 
 const link = (url, text = url) => ["a", { href: url, target: "_blank", rel: "noopener noreferrer" }, text];
 

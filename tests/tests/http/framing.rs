@@ -162,10 +162,10 @@ fn the_prefix_of_commands_is_no_channel() {
 #[test]
 fn the_web_client_is_compressed_for_those_who_accept_it() {
     let hub = Hub::start();
-    let plain = hub.http("GET /static/main.js", &["Accept-Encoding: gzip;q=0, identity"], "");
+    let plain = hub.http("GET /static/hubbub.css", &["Accept-Encoding: gzip;q=0, identity"], "");
     let mut socket = hub.socket();
     let headers = "Host: localhost\r\nAccept-Encoding: br, gzip\r\nConnection: close";
-    socket.send(format!("GET /static/main.js HTTP/1.1\r\n{headers}\r\n\r\n"));
+    socket.send(format!("GET /static/hubbub.css HTTP/1.1\r\n{headers}\r\n\r\n"));
     assert!(head(&mut socket).contains("Content-Encoding: gzip"));
 
     let (compressed, mut text) = (socket.rest(), String::new());

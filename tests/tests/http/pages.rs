@@ -108,10 +108,10 @@ fn a_browser_gets_the_web_client_in_every_channel() {
         assert!(page.status == 200 && page.body.contains("/static/main.js"), "{page:?}");
         assert!(page.head.contains("default-src 'none'"), "{page:?}");
     }
-    let script = hub.http("GET /static/main.js", &[], "");
+    let script = hub.http("GET /static/lib/dom.js", &[], "");
     assert!(script.head.contains("text/javascript"), "{script:?}");
     let version = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("a version");
-    assert_eq!(hub.http("GET /static/main.js", &[&format!("If-None-Match: {version}")], "").status, 304);
+    assert_eq!(hub.http("GET /static/lib/dom.js", &[&format!("If-None-Match: {version}")], "").status, 304);
     assert_eq!(hub.http("GET /static/nothing.js", &[], "").code(), 40401);
     for path in ["/", "/ops"] {
         assert!(hub.http(&format!("GET {path}"), &[], "").body.contains("curl -d"), "programs get a hint");

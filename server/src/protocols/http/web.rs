@@ -21,10 +21,14 @@ macro_rules! files {
 }
 
 files! {
-    "index.html" "hubbub.css" "icon.svg" "manifest.json"
-    "admin.js" "choices.js" "commands.js" "composer.js" "connection.js" "dom.js" "door.js" "emoji.js" "keys.js" "log.js"
-    "main.js" "markdown.js" "message.js" "search.js" "settings.js" "side.js" "state.js" "switcher.js" "table.js" "text.js"
-    "welcome.js" "actions.js" "sanitize.js"
+    "hubbub.css" "icon.svg" "index.html" "main.js" "manifest.json"
+    "core/command-parser.js" "core/connection.js" "core/conversations.js"
+    "lib/dom.js" "lib/emoji.js" "lib/markdown.js" "lib/sanitize.js" "lib/text.js"
+    "views/composer.js" "views/listbox.js" "views/login-form.js" "views/search.js"
+    "views/settings.js" "views/shortcuts.js" "views/sidebar.js" "views/switcher.js"
+    "views/dashboard/page.js" "views/dashboard/table.js"
+    "views/messages/action-buttons.js" "views/messages/empty-state.js"
+    "views/messages/message-list.js" "views/messages/message.js"
 }
 
 /// The entity tag of all files together, without the prefix `W/`. It is weak because it covers both encodings.

@@ -1,13 +1,13 @@
 // One message as a row of the conversation: who, a sign, what, when. Title, priority, tags, pictures, files and actions come
 // from its headers, which sanitize.js has parsed. Rendering requests nothing but files that were uploaded to this hub.
 
-import { actionButtons } from "./actions.js";
-import { el, icon, nodes } from "./dom.js";
-import { signs } from "./emoji.js";
-import { anywhere, link, markdown, marked, plain, word } from "./markdown.js";
-import { MAX_TEXT, sanitizePayload, uploadPath } from "./sanitize.js";
-import { columns } from "./state.js";
-import { bytes, clock, line, moment, truncate } from "./text.js";
+import { actionButtons } from "./action-buttons.js";
+import { el, icon, nodes } from "../../lib/dom.js";
+import { signs } from "../../lib/emoji.js";
+import { anywhere, link, markdown, marked, plain, word } from "../../lib/markdown.js";
+import { MAX_TEXT, sanitizePayload, uploadPath } from "../../lib/sanitize.js";
+import { columns } from "../../core/conversations.js";
+import { bytes, clock, line, moment, truncate } from "../../lib/text.js";
 
 /** Characters of a message that is not folded: about ten lines, also on a phone. */
 const long = () => (innerWidth < 704 ? 400 : 1000);

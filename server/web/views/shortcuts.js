@@ -1,6 +1,6 @@
 // The keys of the whole page, in one table that also makes the help. Those of the box and the messages are where they work.
 
-import { el } from "./dom.js";
+import { el } from "../lib/dom.js";
 
 const isMac = /Mac|iPhone|iPad/.test(navigator.platform);
 const [CTRL, ALT] = isMac ? ["Cmd", "Cmd Option"] : ["Ctrl", "Alt"];

@@ -3,8 +3,8 @@
 // A conversation's key is the channel or pattern, or @ and a person's name. Its items are sorted by id: the hub's ids sort by
 // time, and what exists only here (`~`) stands after the last message known at that time.
 
-import { sanitize } from "./sanitize.js";
-import { date } from "./text.js";
+import { sanitize } from "../lib/sanitize.js";
+import { date } from "../lib/text.js";
 
 /** Messages kept of one conversation, and their greatest size. */
 export const KEPT = 10_000;

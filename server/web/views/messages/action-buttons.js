@@ -1,10 +1,10 @@
 // The action buttons of a message. The sender chooses the label, so a click alone is not consent: a request is sent only after
 // the reader has seen all of it in a dialog, and never with the reader's credentials.
 
-import { dialog, el } from "./dom.js";
-import { link } from "./markdown.js";
-import { isActionTarget } from "./sanitize.js";
-import { line } from "./text.js";
+import { dialog, el } from "../../lib/dom.js";
+import { link } from "../../lib/markdown.js";
+import { isActionTarget } from "../../lib/sanitize.js";
+import { line } from "../../lib/text.js";
 
 /** Characters of a copied value that fit beside the button. Longer values need confirmation. */
 const MAX_INLINE_COPY = 100;

@@ -1,9 +1,9 @@
 // What surrounds the messages: the list of conversations, the people in one, and the reader's own line.
 
-import { $, el, icon, morph } from "./dom.js";
-import { SIGNS } from "./message.js";
-import { kind, title } from "./state.js";
-import { count, line, number, split } from "./text.js";
+import { $, el, icon, morph } from "../lib/dom.js";
+import { SIGNS } from "./messages/message.js";
+import { kind, title } from "../core/conversations.js";
+import { count, line, number, split } from "../lib/text.js";
 
 function entry(app, talk) {
   const { unread, named, urgent, muted, key, items } = talk;

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { KEPT, MAX_UNOPENED, State, columns, keyOf, kind, layout, place } from "../../server/web/state.js";
+import { KEPT, MAX_UNOPENED, State, columns, keyOf, kind, layout, place } from "../../server/web/core/conversations.js";
 
 const NOW = Date.parse("2026-05-01T09:30:00Z");
 const id = (n) => `Ve5p${String(n).padStart(8, "0")}`;

@@ -1,10 +1,10 @@
 // The way to everywhere: a few letters choose a conversation, a channel or person of the hub, or a page. A name that is
 // nowhere yet becomes a new channel.
 
-import { Choices } from "./choices.js";
-import { $, dialog } from "./dom.js";
-import { kind, title } from "./state.js";
-import { fit, hasNameCharacters } from "./text.js";
+import { Choices } from "./listbox.js";
+import { $, dialog } from "../lib/dom.js";
+import { kind, title } from "../core/conversations.js";
+import { fit, hasNameCharacters } from "../lib/text.js";
 
 const MOST = 12;
 

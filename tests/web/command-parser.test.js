@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { explain, parse } from "../../server/web/commands.js";
+import { explain, parse } from "../../server/web/core/command-parser.js";
 
 const row = (name, usage, args, ...aliases) => ({ name, usage, arguments: args.split(" "), aliases });
 const TABLE = [

@@ -1,10 +1,10 @@
 // What an empty conversation shows: how to send something to this channel from a terminal, ready to be copied. Who is in no
 // conversation yet sees the channels.
 
-import { quoted } from "./commands.js";
-import { el } from "./dom.js";
-import { keyOf, kind, title } from "./state.js";
-import { count } from "./text.js";
+import { quoted } from "../../core/command-parser.js";
+import { el } from "../../lib/dom.js";
+import { keyOf, kind, title } from "../../core/conversations.js";
+import { count } from "../../lib/text.js";
 
 const MOST = 200; // channels to choose from
 

@@ -1,11 +1,11 @@
 // The hub's own pages: servers and their load, clients, channels with their rates, accounts, tokens and rules. Figures are
 // looked at every few seconds while the page is open; rates and curves come from the differences.
 
-import { $, el, fill, icon, morph } from "./dom.js";
-import { isProgram } from "./side.js";
-import { keyOf } from "./state.js";
+import { $, el, fill, icon, morph } from "../../lib/dom.js";
+import { isProgram } from "../sidebar.js";
+import { keyOf } from "../../core/conversations.js";
 import { Table, spark } from "./table.js";
-import { clock, count, duration, number } from "./text.js";
+import { clock, count, duration, number } from "../../lib/text.js";
 
 const PAUSE = 2000;
 const SAMPLES = 360;

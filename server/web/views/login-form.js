@@ -1,7 +1,7 @@
 // Logging in and out. A password is never kept: it is exchanged for a token, which ends with the tab unless the reader wants
 // to stay logged in.
 
-import { $ } from "./dom.js";
+import { $ } from "../lib/dom.js";
 
 export class Door {
   constructor(app) {

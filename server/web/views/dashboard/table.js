@@ -1,8 +1,8 @@
 // A table of the hub's pages. Its rows stay the same elements while their figures change, so that a focus, a question or the
 // pointer never loses its row. What cannot be taken back asks in its row first.
 
-import { el, fill, nodes, svg } from "./dom.js";
-import { number } from "./text.js";
+import { el, fill, nodes, svg } from "../../lib/dom.js";
+import { number } from "../../lib/text.js";
 
 /** A line of values over time, on the scale of `top` or of its greatest value. */
 export function spark(values, top = Math.max(...values, 1)) {

@@ -1,7 +1,7 @@
 // A list of choices that belongs to an input: the arrows choose, while the focus stays where one types. The composer's
 // completions and the switcher are both this.
 
-import { el, fill } from "./dom.js";
+import { el, fill } from "../lib/dom.js";
 
 export class Choices {
   /** `take` gets the option that was chosen. */

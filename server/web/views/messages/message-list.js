@@ -1,11 +1,11 @@
 // The part of the page in which messages scroll. Only a window of them is in the page, so that ten thousand are as light as
 // a hundred. At the end it follows what comes; where the reader scrolled back, nothing moves.
 
-import { $, el, fill, icon } from "./dom.js";
+import { $, el, fill, icon } from "../../lib/dom.js";
 import { message } from "./message.js";
-import { sanitize } from "./sanitize.js";
-import { layout, place } from "./state.js";
-import { clock, count, duration, line } from "./text.js";
+import { sanitize } from "../../lib/sanitize.js";
+import { layout, place } from "../../core/conversations.js";
+import { clock, count, duration, line } from "../../lib/text.js";
 
 const STEP = 50; // messages that are added where the reader comes near the edge
 const MOST = 250;

@@ -1,8 +1,8 @@
 // The search in one conversation. It looks through all messages that the hub still has, and shows those with the text in
 // their places in time; each leads back to where it was said.
 
-import { $ } from "./dom.js";
-import { count, line } from "./text.js";
+import { $ } from "../lib/dom.js";
+import { count, line } from "../lib/text.js";
 
 export class Search {
   constructor(app) {

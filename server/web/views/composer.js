@@ -1,12 +1,12 @@
 // The box in which one types: what is typed becomes a message, a command, or a message for later. It completes commands,
 // channels and people, keeps a draft for each conversation, and takes files.
 
-import { Choices } from "./choices.js";
-import { find, places, quoted } from "./commands.js";
-import { $ } from "./dom.js";
-import { isMarkdown } from "./markdown.js";
-import { kind, title } from "./state.js";
-import { fit, moment } from "./text.js";
+import { Choices } from "./listbox.js";
+import { find, places, quoted } from "../core/command-parser.js";
+import { $ } from "../lib/dom.js";
+import { isMarkdown } from "../lib/markdown.js";
+import { kind, title } from "../core/conversations.js";
+import { fit, moment } from "../lib/text.js";
 
 /** Commands of this page, in the form of the hub's own. */
 const OWN = [

@@ -1,11 +1,11 @@
 // What concerns the reader and this device: the name, the login, notifications and colours. It also shows the keys, and it
 // sends the browser's notifications.
 
-import { $, dialog, el, fill } from "./dom.js";
-import { signs } from "./emoji.js";
-import { help } from "./keys.js";
-import { title } from "./state.js";
-import { line } from "./text.js";
+import { $, dialog, el, fill } from "../lib/dom.js";
+import { signs } from "../lib/emoji.js";
+import { help } from "./shortcuts.js";
+import { title } from "../core/conversations.js";
+import { line } from "../lib/text.js";
 
 export class Settings {
   constructor(app) {
