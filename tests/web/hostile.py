@@ -1,6 +1,8 @@
-"""Sends hostile messages to the web client: python3 hostile.py http://127.0.0.1:7411 [folder for screenshots]
+"""Sends hostile messages to the web client.
 
-The hub has no accounts, so a forged request would succeed. Has the same prerequisites as browser.py.
+Usage: python3 hostile.py http://127.0.0.1:7411 [SCREENSHOT_DIRECTORY]
+
+The hub must have no accounts, so that a forged request would succeed. The prerequisites are those of browser.py.
 """
 
 import http.server
@@ -17,9 +19,9 @@ import zlib
 from playwright.sync_api import expect, sync_playwright
 
 HUB = sys.argv[1]
-FORGED = "/deploy/publish?message=forged"
-# Browsers send no Fetch Metadata to the last name.
-ALIASES = [HUB, HUB.replace("127.0.0.1", "localhost"), HUB.replace("127.0.0.1", "hub.internal")]
+FORGED_PATH = "/deploy/publish?message=forged"
+# Browsers send no Fetch Metadata to hub.internal, because it is neither HTTPS nor localhost.
+HUB_ALIASES = [HUB, HUB.replace("127.0.0.1", "localhost"), HUB.replace("127.0.0.1", "hub.internal")]
 
 
 class Redirect(http.server.BaseHTTPRequestHandler):
@@ -27,7 +29,7 @@ class Redirect(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.send_response(302)
-        self.send_header("Location", HUB + FORGED)
+        self.send_header("Location", HUB + FORGED_PATH)
         self.end_headers()
 
     def log_message(self, *_):
@@ -43,24 +45,24 @@ def command(op, **args):
     return post(f"/v1/{op}", json.dumps(args).encode())
 
 
-def channel(page):
+def channel_of(page):
     return page.url.rsplit("/", 1)[1]
 
 
 def publish(page, data="x", **headers):
     headers = {name.replace("_", "-"): value if isinstance(value, str) else json.dumps(value) for name, value in headers.items()}
-    command("publish", channel=channel(page), data=data, headers=headers)
+    command("publish", channel=channel_of(page), data=data, headers=headers)
 
 
 def wait_until_rendered(page):
     # Messages are rendered before the page is online, but the composer rejects commands until then.
-    expect(page.locator(".me .fine")).to_be_attached()
+    expect(page.locator(".session .online")).to_be_attached()
     marker = uuid.uuid4().hex
     publish(page, marker)
-    expect(page.locator(".log").get_by_text(marker)).to_be_in_viewport()
+    expect(page.locator(".message-list").get_by_text(marker)).to_be_in_viewport()
 
 
-def deployed():
+def deploy_history():
     return [message["data"] for message in command("history", channel="deploy")["messages"]]
 
 
@@ -78,68 +80,68 @@ def png(side):
 
 
 def malformed_messages_are_rendered(page):
-    for bad in ([None], {"toString": 1}, "9999-99-99T9Z", "__proto__", "[" * 5000 + "]" * 5000):
-        publish(page, bad, actions=bad, attachment=bad, priority=bad, tags=bad, click=bad, toString=bad)
-        publish(page, actions=[{"action": "copy", "label": bad}], attachment={"url": "/a", "name": bad, "type": bad, "size": bad})
+    for invalid in ([None], {"toString": 1}, "9999-99-99T9Z", "__proto__", "[" * 5000 + "]" * 5000):
+        publish(page, invalid, actions=invalid, attachment=invalid, priority=invalid, tags=invalid, click=invalid, toString=invalid)
+        publish(page, actions=[{"action": "copy", "label": invalid}], attachment={"url": "/a", "name": invalid, "type": invalid, "size": invalid})
     wait_until_rendered(page)
     page.reload()
     wait_until_rendered(page)
     page.locator("textarea").fill("/history")
     page.locator("textarea").press("Enter")
-    expect(page.locator(".log table")).to_contain_text("9999-99-99T9Z")
-    expect(page.locator(".log .wrong")).to_have_count(0)
+    expect(page.locator(".message-list table")).to_contain_text("9999-99-99T9Z")
+    expect(page.locator(".message-list .error")).to_have_count(0)
 
 
-def a_rendering_failure_affects_one_message(page):
+def rendering_failure_affects_one_message(page):
     page.evaluate("() => { HTMLQuoteElement.prototype.append = null; }")
     publish(page, "> quote", content_type="text/markdown")
     wait_until_rendered(page)
-    expect(page.locator(".log .wrong")).to_have_count(1)
+    expect(page.locator(".message-list .error")).to_have_count(1)
 
 
-def messages_have_a_bounded_size(page):
+def rendered_size_is_bounded(page):
     for _ in range(30):
-        command("schedule", channel=channel(page), at="1h", data="later " * 2000)
+        command("schedule", channel=channel_of(page), at="1h", data="later " * 2000)
     page.reload()
-    expect(page.locator(".later").first).to_be_visible()
+    expect(page.locator(".scheduled").first).to_be_visible()
     publish(page, "/me " + "http://a " * 50_000)
     publish(page, "- `a`\n" * 50_000, content_type="text/markdown")
     publish(page, "Z" + "\u0301" * 900, title="\u202eevil" + "\n" * 9000, tags="a," * 100_000)
     publish(page, f"[{HUB}](http://evil.example)", content_type="text/markdown", actions=[{"action": "copy", "label": "W" * 900}])
     wait_until_rendered(page)
     screenshot(page, "bounded")
-    assert page.locator(".log").evaluate("(log) => log.scrollHeight < 3000 && log.scrollWidth <= log.clientWidth")
+    assert page.locator(".message-list").evaluate("(list) => list.scrollHeight < 3000 && list.scrollWidth <= list.clientWidth")
     assert "\u202e" not in page.inner_text("body")
-    for unfolded in (1, 2):
-        page.get_by_role("button", name="More").first.click()
-        expect(page.get_by_role("button", name="Less")).to_have_count(unfolded)
-    assert page.locator(".log *").count() < 1500
+    for expanded in (1, 2):
+        page.get_by_role("button", name="Show more").first.click()
+        expect(page.get_by_role("button", name="Show less")).to_have_count(expanded)
+    assert page.locator(".message-list *").count() < 1500
 
 
-def only_uploaded_images_load_without_a_click(page):
+def only_uploaded_images_load_automatically(page):
     requests = []
     page.on("request", lambda request: "/static/" in request.url or requests.append(request.url))
-    for url in [FORGED, "/ops/json", THIRD_PARTY, *(alias + FORGED for alias in ALIASES)]:
+    for url in [FORGED_PATH, "/ops/json", THIRD_PARTY, *(alias + FORGED_PATH for alias in HUB_ALIASES)]:
         publish(page, f"![a]({url})", attachment={"name": "a.png", "url": url}, icon=url, content_type="text/markdown")
     uploads = []
     for side in (16_000, 64):
         with page.expect_request_finished(lambda request: "/file/" in request.url):
-            uploads.append(post(f"/{channel(page)}?filename={side}.png", png(side))["attachment"]["url"])
+            uploads.append(post(f"/{channel_of(page)}?filename={side}.png", png(side))["attachment"]["url"])
     expect(page.get_by_alt_text("64.png")).to_be_visible()
-    expect(page.locator(".pic")).to_have_count(1)
+    expect(page.locator(".image")).to_have_count(1)
     assert set(requests) == set(uploads), requests
 
-    buttons = page.get_by_role("button", name="Show picture")
+    buttons = page.get_by_role("button", name="Load image")
     expect(buttons).to_have_count(3)
-    for refused in (1, 2, 3):
+    for failures in (1, 2, 3):
         buttons.first.click()
-        expect(page.get_by_text("could not be loaded")).to_have_count(refused)
+        expect(page.get_by_text("Failed to load")).to_have_count(failures)
 
 
 def links_cannot_publish(page):
-    publish(page, title="target", click=FORGED)
+    publish(page, title="target", click=FORGED_PATH)
     publish(page, actions=[{"action": "view", "label": "target", "url": "//".join([HUB, "deploy/%70ublish/"])}])
-    for url in [THIRD_PARTY, *(alias + FORGED for alias in ALIASES[1:])]:
+    for url in [THIRD_PARTY, *(alias + FORGED_PATH for alias in HUB_ALIASES[1:])]:
         publish(page, f"[target]({url})", content_type="text/markdown")
     links = page.get_by_role("link", name="target")
     expect(links).to_have_count(5)
@@ -151,7 +153,7 @@ def links_cannot_publish(page):
         opened.value.close()
 
 
-def buttons_need_confirmation(page):
+def action_buttons_require_confirmation(page):
     publish(page, "Disk full", actions=[
         {"action": "http", "label": "Command", "url": "/%761/publish?channel=deploy&data=forged"},
         {"action": "http", "label": "Dismiss", "url": page.url + "?%74itle=Release", "body": "ship it"},
@@ -160,7 +162,7 @@ def buttons_need_confirmation(page):
     posts, dialog = [], page.locator(".confirm")
     page.on("request", lambda request: request.method == "POST" and posts.append(request))
     page.get_by_role("button", name="Command").click()
-    expect(page.locator(".doing output")).to_contain_text("may not send")
+    expect(page.locator(".actions output")).to_contain_text("Blocked")
     for label, text in (("Code", "rm -r x"), ("Dismiss", "title: Release ship it")):
         page.get_by_role("button", name=label).click()
         page.keyboard.press("Enter")
@@ -170,18 +172,18 @@ def buttons_need_confirmation(page):
         expect(dialog).to_have_count(0)
     page.get_by_role("button", name="Dismiss").click()
     dialog.get_by_role("button", name="Send").click()
-    expect(page.locator(".doing output")).to_have_text("done")
-    expect(page.locator(".log")).to_contain_text("ship it")
+    expect(page.locator(".actions output")).to_have_text("Done")
+    expect(page.locator(".message-list")).to_contain_text("ship it")
     assert len(posts) == 1
 
 
-def editing_a_scheduled_message_runs_no_command(page):
-    box = page.locator("textarea")
+def editing_scheduled_message_runs_no_command(page):
+    composer = page.locator("textarea")
     page.get_by_role("button", name="Send later").click()
-    box.fill("//publish deploy forged")
-    box.press("Enter")
-    page.get_by_role("button", name="Change").click()
-    expect(box).to_have_value("//publish deploy forged")
+    composer.fill("//publish deploy forged")
+    composer.press("Enter")
+    page.get_by_role("button", name="Edit", exact=True).click()
+    expect(composer).to_have_value("//publish deploy forged")
 
 
 redirect = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Redirect)
@@ -196,15 +198,15 @@ with sync_playwright() as playwright:
     page.on("pageerror", lambda error: errors.append(error))
     for step in (
         malformed_messages_are_rendered,
-        a_rendering_failure_affects_one_message,
-        messages_have_a_bounded_size,
-        buttons_need_confirmation,
-        editing_a_scheduled_message_runs_no_command,
-        only_uploaded_images_load_without_a_click,
+        rendering_failure_affects_one_message,
+        rendered_size_is_bounded,
+        action_buttons_require_confirmation,
+        editing_scheduled_message_runs_no_command,
+        only_uploaded_images_load_automatically,
         links_cannot_publish,
     ):
         page.goto(f"{HUB}/{step.__name__}")
         wait_until_rendered(page)
         step(page)
-        assert (errors, deployed()) == ([], ["genuine"]), (errors, deployed())
+        assert (errors, deploy_history()) == ([], ["genuine"]), (errors, deploy_history())
         print("ok", step.__name__)

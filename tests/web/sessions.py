@@ -1,6 +1,8 @@
-"""The life cycle of a login in the web client: python3 sessions.py http://127.0.0.1:7411 OPERATOR_TOKEN
+"""Tests login, logout and token revocation in the web client.
 
-The hub has no accounts at the start. Has the same prerequisites as browser.py.
+Usage: python3 sessions.py http://127.0.0.1:7411 OPERATOR_TOKEN
+
+The hub must start without accounts. The prerequisites are those of browser.py.
 """
 
 import json
@@ -12,15 +14,15 @@ import uuid
 
 from playwright.sync_api import expect, sync_playwright
 
-HUB, OPERATOR = sys.argv[1:]
+HUB, OPERATOR_TOKEN = sys.argv[1:]
 
 
-def command(op, token=OPERATOR, **args):
+def command(op, token=OPERATOR_TOKEN, **args):
     request = urllib.request.Request(f"{HUB}/v1/{op}", json.dumps(args).encode(), {"Authorization": f"Bearer {token}"})
     urllib.request.urlopen(request).close()
 
 
-def enter(field, text):
+def submit(field, text):
     field.fill(text)
     field.press("Enter")
 
@@ -28,14 +30,14 @@ def enter(field, text):
 def expect_delivery(page):
     marker = uuid.uuid4().hex
     command("publish", channel="ops", data=marker)
-    expect(page.locator(".log").get_by_text(marker)).to_be_visible()
+    expect(page.locator(".message-list").get_by_text(marker)).to_be_visible()
     # Messages are rendered before the page is online, but the composer rejects commands until then.
-    expect(page.locator(".me .fine")).to_be_attached()
+    expect(page.locator(".session .online")).to_be_attached()
 
 
 def log_in(page, password):
     page.locator("#name").fill("ann")
-    enter(page.locator("#password"), password)
+    submit(page.locator("#password"), password)
     expect_delivery(page)
 
 
@@ -43,54 +45,54 @@ def log_out(page):
     page.get_by_role("button", name="Settings").click()
     with page.expect_navigation():
         page.get_by_role("button", name="Log out").click()
-    expect(page.locator(".door")).to_be_visible()
+    expect(page.locator(".login")).to_be_visible()
 
 
-def guests_use_a_hub_without_accounts(page, other):
-    for one in (page, other):
-        one.goto(f"{HUB}/ops")
-        expect_delivery(one)
-    enter(other.locator("textarea"), "/name guest")
-    expect(other.locator(".say > .who")).to_have_text("guest")
+def anonymous_access_works_without_accounts(page, other):
+    for tab in (page, other):
+        tab.goto(f"{HUB}/ops")
+        expect_delivery(tab)
+    submit(other.locator("textarea"), "/name bob")
+    expect(other.locator(".composer > .sender")).to_have_text("bob")
 
 
-def the_first_account_makes_guests_log_in(page, other):
-    enter(page.locator("textarea"), f"/login {OPERATOR}")
+def first_account_forces_anonymous_users_to_log_in(page, other):
+    submit(page.locator("textarea"), f"/login {OPERATOR_TOKEN}")
     page.goto(f"{HUB}/?hub")
     accounts = page.locator("#accounts")
     accounts.get_by_role("button", name="New").click()
     accounts.get_by_label("Name").fill("ann")
     accounts.get_by_label("Role").select_option("admin")
-    enter(accounts.get_by_label("Password"), "correct-horse")
-    expect(other.locator(".door")).to_be_visible()
-    expect(other.locator(".door .wrong")).to_be_empty()
+    submit(accounts.get_by_label("Password"), "correct-horse")
+    expect(other.locator(".login")).to_be_visible()
+    expect(other.locator(".login .error")).to_be_empty()
     log_in(other, "correct-horse")
 
 
-def the_operator_logs_out(page, _):
+def operator_logs_out(page, _):
     log_out(page)
     page.goto(f"{HUB}/ops")
     log_in(page, "correct-horse")
 
 
-def a_password_change_ends_only_other_logins(page, other):
-    enter(page.locator("textarea"), "/password")
-    page.get_by_label("Current").fill("correct-horse")
-    enter(page.locator("#next"), "battery-stäple")
-    expect(page.locator("#settings")).to_contain_text("new password counts")
+def password_change_revokes_only_other_sessions(page, other):
+    submit(page.locator("textarea"), "/password")
+    page.get_by_label("Current password").fill("correct-horse")
+    submit(page.locator("#new-password"), "battery-stäple")
+    expect(page.locator("#settings")).to_contain_text("password has been changed")
     expect_delivery(page)
     page.reload()
     expect_delivery(page)
-    expect(other.locator(".door")).to_be_visible()
+    expect(other.locator(".login")).to_be_visible()
     log_in(other, "battery-stäple")
 
 
-def a_token_created_with_the_password_outlives_the_login(page, other):
+def token_created_with_password_survives_logout(page, other):
     page.goto(f"{HUB}/?hub")
     tokens = page.locator("#tokens")
     tokens.get_by_role("button", name="New").click()
     tokens.get_by_label("Account").fill("ann")
-    enter(tokens.get_by_label("Your password"), "battery-stäple")
+    submit(tokens.get_by_label("Your password"), "battery-stäple")
     token = tokens.locator("output code").inner_text()
     log_out(page)
     assert "tk_" not in page.evaluate("JSON.stringify([localStorage, sessionStorage])")
@@ -103,11 +105,11 @@ with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
     pages = browser.new_page(), browser.new_page()
     for step in (
-        guests_use_a_hub_without_accounts,
-        the_first_account_makes_guests_log_in,
-        the_operator_logs_out,
-        a_password_change_ends_only_other_logins,
-        a_token_created_with_the_password_outlives_the_login,
+        anonymous_access_works_without_accounts,
+        first_account_forces_anonymous_users_to_log_in,
+        operator_logs_out,
+        password_change_revokes_only_other_sessions,
+        token_created_with_password_survives_logout,
     ):
         step(*pages)
         print("ok", step.__name__)

@@ -1,71 +1,213 @@
-// Reads a line such as `/topic ops Release day` as a command of the protocol. The hub's own `help` says which commands there
-// are and what they take, so a new one works here at once.
+// Parses slash commands such as `/topic ops Release day` into protocol commands.
+//
+// The syntax comes from the hub's `help` reply, so new commands need no change to the client.
 
-/** Arguments that are written NAME=VALUE. */
-const FLAGS = ["limit", "scope", "since", "after", "group", "ack", "in_flight", "wait", "attempts", "keep", "role", "can", "expires", "for"];
-const NUMBERS = ["limit", "in_flight", "attempts", "deadline_ms"];
-/** Commands that mean the conversation in which they are typed, unless they name another one with #. */
-const HERE = ["who", "topic", "history"];
+/** @import { DeepReadonly } from "../lib/types.js" */
+/** @import { CommandSpec } from "./protocol.js" */
 
-/** A word, of which a part in double quotes may contain spaces: `"living room"` or `can="read=living room"`. */
+/** @typedef {DeepReadonly<CommandSpec>} Spec */
+/** @typedef {Record<string, string | number | boolean | string[] | undefined>} Arguments */
+
+/**
+ * The commands that the client implements. They shadow hub commands of the same name.
+ * @type {readonly Spec[]}
+ */
+export const LOCAL_COMMANDS = [
+  { name: "me", usage: "TEXT…", about: "send an action, such as /me waves" },
+  { name: "query", usage: "NAME", about: "open a direct conversation", aliases: ["dm"] },
+  { name: "go", usage: "CHANNEL", about: "open a channel" },
+  { name: "mute", usage: "", about: "mute or unmute this conversation" },
+  { name: "away", usage: "[TEXT…]", about: "set or clear your away message" },
+  { name: "search", usage: "TEXT…", about: "search this conversation" },
+  { name: "password", usage: "", about: "change your password" },
+  { name: "keys", usage: "", about: "show keyboard shortcuts" },
+].map((command) => ({ aliases: [], arguments: [], ...command }));
+
+/** Arguments that are written as NAME=VALUE. */
+const OPTIONS = [
+  "limit",
+  "scope",
+  "since",
+  "after",
+  "group",
+  "ack",
+  "in_flight",
+  "wait",
+  "attempts",
+  "keep",
+  "role",
+  "can",
+  "expires",
+  "for",
+];
+const NUMERIC_ARGUMENTS = ["limit", "in_flight", "attempts", "deadline_ms"];
+/** Commands that apply to the current channel unless the user names another one with `#`. */
+const CHANNEL_COMMANDS = ["who", "topic", "history"];
+
+/** A word. Double quotes allow spaces: `"living room"` or `can="read=living room"`. */
 const WORD = /(?:[a-z_]+=)?"[^"]+"(?!\S)|\S+/g;
 
-export const words = (text) => text.match(WORD) ?? [];
-const firstWord = (text) => (/^\S/.test(text) ? words(text)[0] : "");
+/**
+ * @param {string} text
+ * @returns {string[]}
+ */
+const splitWords = (text) => text.match(WORD) ?? [];
+
+/** @param {string} text */
+const firstWord = (text) => (/^\S/.test(text) ? (splitWords(text)[0] ?? "") : "");
+
+/** @param {string} word */
 export const unquote = (word) => word.replace(/^"([^"]+)"$/, "$1");
 
-/** Returns a name as an argument of a command: in double quotes if it contains a space. */
-export const quoted = (name) => (name.includes(" ") ? `"${name}"` : name);
+/**
+ * Wraps a name in double quotes if it contains a space.
+ * @param {string} name
+ */
+export const quote = (name) => (name.includes(" ") ? `"${name}"` : name);
 
-/** What stands for one word or text each: `open|closed|all`, `CHANNEL`, `TEXT…`. */
-export const places = (row) => row.usage.replace(/[[\]]/g, "").split(" ").filter((word) => word && !word.includes("="));
+/**
+ * Escapes a message for the composer, so that submitting it cannot run a command.
+ * @param {string} text
+ */
+export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
 
-export const find = (table, word) =>
-  table.find(({ name, aliases }) => name === word || aliases.includes(word));
+/**
+ * Returns the positional placeholders in a usage string, such as `open|closed|all` and `TEXT…`.
+ * @param {string} usage
+ */
+export const placeholders = (usage) =>
+  usage
+    .replace(/[[\]]/g, "")
+    .split(" ")
+    .filter((word) => word && !word.includes("="));
 
-const value = (name, text) => (name === "ack" ? text !== "off" : NUMBERS.includes(name) && /^\d+$/.test(text) ? Number(text) : text);
+/**
+ * Finds a command by name or alias.
+ * @param {readonly Spec[]} specs
+ * @param {string} word
+ */
+export const findSpec = (specs, word) =>
+  specs.find(({ name, aliases }) => name === word || aliases.includes(word));
 
-/** A refusal for somebody who has typed the command, and knows nothing of the keys that it has in JSON. */
-export function explain(message, verb, table) {
-  const row = find(table, verb.toLowerCase());
-  return row && /^\w+ needs "\w+"; it takes /.test(message) ? `Something is missing. The command is /${row.name} ${row.usage}` : message;
+/**
+ * Returns the JSON keys of a command's positional arguments.
+ * @param {Spec} spec
+ */
+const positionalNames = (spec) =>
+  spec.arguments
+    .filter((name) => name === "limit" || !OPTIONS.includes(name))
+    .slice(0, placeholders(spec.usage).length);
+
+/** @param {Spec} spec */
+const usageOf = ({ name, usage }) => `Usage: /${name} ${usage}`;
+
+/**
+ * @param {string} name
+ * @param {string} text
+ */
+function parseValue(name, text) {
+  if (name === "ack") return text !== "off";
+  return NUMERIC_ARGUMENTS.includes(name) && /^\d+$/.test(text) ? Number(text) : text;
 }
 
-/** The command in a line without its slash: `op` and its arguments. `here` is the channel in which it is typed. */
-export function parse(line, table, here) {
-  const phrase = /^(\S+ \S+)\s*([^]*)$/.exec(line); // a two-word alias, such as `list clients`
-  let [, verb, rest] = phrase && find(table, phrase[1].toLowerCase()) ? phrase : /^(\S*)\s?([^]*)$/.exec(line);
-  const row = find(table, verb.toLowerCase());
-  if (!row) throw new Error(`There is no command /${verb}. Type / to see all`);
-  const command = { op: row.name };
-  const wanted = places(row);
-  const names = row.arguments.filter((name) => name === "limit" || !FLAGS.includes(name)).slice(0, wanted.length);
-  if (here && HERE.includes(row.name) && !/^"?#/.test(rest) && !(row.name === "who" && rest)) rest = `${quoted(here)} ${rest}`;
-  const flag = (text) => {
-    const [, name, given] = /^([a-z_]+)=(.*)$/.exec(text) ?? [];
-    const isFlag = FLAGS.includes(name) && row.arguments.includes(name);
-    if (isFlag) command[name] = value(name, unquote(given));
-    return isFlag;
+/**
+ * Splits off the command name, which may be a two-word alias such as `list clients`.
+ * @param {string} line
+ * @param {readonly Spec[]} specs
+ */
+function splitVerb(line, specs) {
+  const [, phrase = "", afterPhrase = ""] = /^(\S+ \S+)\s*(.*)$/s.exec(line) ?? [];
+  if (phrase && findSpec(specs, phrase.toLowerCase())) return { verb: phrase, text: afterPhrase };
+  const [, verb = "", text = ""] = /^(\S*)\s?(.*)$/s.exec(line) ?? [];
+  return { verb, text };
+}
+
+/**
+ * @param {string} text
+ * @param {Spec} spec
+ */
+function parseArguments(text, spec) {
+  /** @type {Arguments} */
+  const args = {};
+  let rest = text;
+
+  /** @param {string} word */
+  const tryOption = (word) => {
+    const [, name = "", value = ""] = /^([a-z_]+)=(.*)$/.exec(word) ?? [];
+    const isOption = OPTIONS.includes(name) && spec.arguments.includes(name);
+    if (isOption) args[name] = parseValue(name, unquote(value));
+    return isOption;
   };
-  const flags = () => {
-    for (let word; (word = firstWord(rest)) && flag(word); ) rest = rest.slice(word.length + 1);
+  const consumeOptions = () => {
+    while (tryOption(firstWord(rest))) rest = rest.slice(firstWord(rest).length + 1);
   };
-  names.forEach((name, n) => {
-    flags();
-    if (!rest) return;
+
+  const expected = placeholders(spec.usage);
+  for (const [index, name] of positionalNames(spec).entries()) {
+    consumeOptions();
+    if (!rest) break;
     const word = firstWord(rest);
-    const choices = wanted[n].split("|");
-    const isChoice = /^[a-z|]+\|[a-z|]+$/.test(wanted[n]);
-    if (isChoice && wanted.length > n + 1 && !choices.includes(word.toLowerCase())) return; // `clients bob`
-    const isText = /…$|^PASSWORD$/.test(wanted[n]);
-    command[name] = value(name, isText ? rest.trimEnd() : unquote(word));
-    rest = isText ? "" : rest.slice(word.length + 1);
-  });
-  flags();
-  if (rest.trim()) throw new Error(`Not understood: "${rest}". The command is /${row.name} ${row.usage}`);
-  const hasValue = row.arguments.at(-1) in command;
-  if ((hasValue ? /^get /i : /^set /i).test(verb)) throw new Error(`/${verb} ${hasValue ? "takes no" : "needs a"} value`);
-  if (command.channels) command.channels = words(command.channels).filter((word) => !flag(word)).map(unquote);
-  if (row.name === "login" && command.password) [command.name, command.token] = [command.token, undefined];
-  return command;
+    const placeholder = expected[index] ?? "";
+
+    // A keyword argument can be omitted, as in `clients bob`.
+    const isKeyword = /^[a-z|]+\|[a-z|]+$/.test(placeholder);
+    const isLast = index === expected.length - 1;
+    if (isKeyword && !isLast && !placeholder.split("|").includes(word.toLowerCase())) continue;
+
+    const isRestOfLine = /…$|^PASSWORD$/.test(placeholder);
+    args[name] = parseValue(name, isRestOfLine ? rest.trimEnd() : unquote(word));
+    rest = isRestOfLine ? "" : rest.slice(word.length + 1);
+  }
+  consumeOptions();
+  if (rest.trim()) throw new Error(`Unexpected argument "${rest}". ${usageOf(spec)}`);
+
+  if (typeof args.channels === "string") {
+    args.channels = splitWords(args.channels)
+      .filter((word) => !tryOption(word))
+      .map(unquote);
+  }
+  return args;
+}
+
+/**
+ * Parses a command line. Throws an error with a message for the user if the line is invalid.
+ * @param {string} line The input without its leading slash.
+ * @param {readonly Spec[]} specs
+ * @param {string} [currentChannel]
+ */
+export function parseCommand(line, specs, currentChannel) {
+  const { verb, text } = splitVerb(line, specs);
+  const spec = findSpec(specs, verb.toLowerCase());
+  if (!spec) throw new Error(`Unknown command /${verb}. Type / to list all commands.`);
+
+  const op = spec.name;
+  const hasChannel = /^"?#/.test(text) || (op === "who" && text !== "");
+  const usesCurrent = currentChannel && CHANNEL_COMMANDS.includes(op) && !hasChannel;
+  const args = parseArguments(usesCurrent ? `${quote(currentChannel)} ${text}` : text, spec);
+
+  const hasValue = (spec.arguments.at(-1) ?? "") in args;
+  if (hasValue && /^get /i.test(verb)) throw new Error(`/${verb} does not accept a value.`);
+  if (!hasValue && /^set /i.test(verb)) throw new Error(`/${verb} requires a value.`);
+
+  // The first argument of `login` is a token, unless a password follows.
+  if (op === "login" && args.password) {
+    args.name = args.token;
+    args.token = undefined;
+  }
+  return { op, args, spec };
+}
+
+/**
+ * Returns a usage message if a required argument is missing. The hub's own error names JSON keys,
+ * which the user never typed.
+ * @param {Spec} spec
+ * @param {Arguments} args
+ */
+export function describeMissingArgument(spec, args) {
+  // Optional arguments are in brackets, nested at most two deep.
+  const required = placeholders(spec.usage.replace(/\[(?:[^[\]]|\[[^\]]*\])*\]/g, ""));
+  const isMissing = positionalNames(spec)
+    .slice(0, required.length)
+    .some((name) => !(name in args));
+  return isMissing ? `Missing argument. ${usageOf(spec)}` : undefined;
 }

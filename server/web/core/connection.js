@@ -1,169 +1,306 @@
-// The connection to the hub: one WebSocket that speaks its JSON protocol. Commands are promises, events go to one function.
-// It notices a dead line, connects again with growing pauses, and repeats what may have been lost.
+// A WebSocket client for the hub's JSON protocol.
+//
+// Detects dead connections with pings, reconnects with exponential backoff, and retries
+// unacknowledged messages under their idempotency keys.
 
-const PATIENCE = 10_000; // a hub that says nothing for so long, not even to a ping, is gone
-const MEMORY = 110_000; // the hub recognises a repetition for two minutes
-const LOST = { error: { code: "lost", message: "the connection ended before the hub answered" } };
-const PAUSES = [500, 1000, 2000, 4000, 8000, 15_000, 30_000];
+/** @import { Commands, ErrorBody, HubEvent, Op, Reply, Request } from "./protocol.js" */
 
-/** A refusal by the hub, or `lost` if the connection ended before the answer. */
-class Refusal extends Error {
+/**
+ * @typedef {object} ConnectionStatus
+ * @property {boolean} isOnline Whether the handshake has completed.
+ * @property {number | null} lostAt When the connection was lost, in Unix milliseconds.
+ * @property {number | null} retryAt When the next connection attempt is due, in Unix milliseconds.
+ * @property {number | null} latencyMs The round-trip time of the last ping.
+ */
+/**
+ * @typedef {object} ConnectionHandlers
+ * @property {(request: Request) => Promise<void>} handshake Runs first on every connection. If it
+ *   throws, the connection closes and is not retried.
+ * @property {() => void} onReady Runs after a successful handshake.
+ * @property {(event: HubEvent, size: number) => void} onEvent `size` is in characters.
+ * @property {() => void} onStatusChange
+ */
+/**
+ * @typedef {object} PendingCommand
+ * @property {string} op
+ * @property {object} args
+ * @property {(result: unknown) => void} resolve
+ * @property {(error: ProtocolError) => void} reject
+ * @property {string} [idempotencyKey]
+ * @property {number} [firstSentAt] In Unix milliseconds.
+ * @property {boolean} [isQueued] Whether the command is waiting for the next connection.
+ */
+/**
+ * A message that the hub has not acknowledged, in the format of local storage. It has either
+ * `channel` or `to`.
+ * @typedef {object} UnsentMessage
+ * @property {string} [channel]
+ * @property {string} [to]
+ * @property {string} data
+ * @property {Record<string, string>} [headers]
+ * @property {string} once The idempotency key.
+ * @property {number} [at] When the message was first sent, in Unix milliseconds.
+ */
+
+const PING_TIMEOUT_MS = 10_000;
+const PING_INTERVAL_MS = 5000;
+/** The shorter ping timeout after the device wakes up or the network returns. */
+const WAKE_PING_TIMEOUT_MS = 3000;
+/** A connection that receives nothing for this long is considered dead. */
+const IDLE_TIMEOUT_MS = 15_000;
+/** Slightly less than the two minutes for which the hub retains idempotency keys. */
+const RETRY_WINDOW_MS = 110_000;
+const BACKOFF_MS = [500, 1000, 2000, 4000, 8000, 15_000];
+const MAX_BACKOFF_MS = 30_000;
+
+/** The client-side error code for a missing or lost connection. */
+export const DISCONNECTED = "disconnected";
+const CONNECTION_LOST = { code: DISCONNECTED, message: "connection lost before the hub replied" };
+
+/** An error reply from the hub, or a {@link DISCONNECTED} error. */
+export class ProtocolError extends Error {
+  /** @param {ErrorBody} body */
   constructor({ code, message }) {
     super(message);
     this.code = code;
   }
 }
 
+/**
+ * Whether a caught error is a {@link ProtocolError} with this code.
+ * @param {unknown} error
+ * @param {string} code
+ */
+export const hasCode = (error, code) => error instanceof ProtocolError && error.code === code;
+
 export class Connection {
+  /** @type {ConnectionStatus} */
+  status = { isOnline: false, lostAt: null, retryAt: null, latencyMs: null };
+
+  #url;
+  #handlers;
+  /** @type {WebSocket | null} */
+  #socket = null;
+  #lastReceivedAt = 0;
+  #failedAttempts = 0;
+  #reconnectTimer = 0;
+  #nextId = 1;
+  /** @type {Map<number, PendingCommand>} By command ID, in submission order. */
+  #pending = new Map();
+  #keyPrefix = crypto.getRandomValues(new Uint32Array(2)).join("-");
   /**
-   * `greet` runs on each new connection, before anything else is sent; it throws to give up. `ready` follows. `hear` gets
-   * every event, and `changed` is called when the line is lost, tried again or back.
+   * The last idempotency key number per destination. The hub stores consecutive keys as one entry.
+   * @type {Map<string, number>}
    */
-  constructor({ url, greet, ready, hear, changed }) {
-    Object.assign(this, { url, greet, ready, hear, changed });
-    this.online = false;
-    this.lostAt = null;
-    this.retryAt = null;
-    this.delay = null; // milliseconds of the last ping
-    this.tries = 0;
-    this.next = 1;
-    this.open = new Map(); // id → command, in the order in which they were sent
-    this.run = crypto.getRandomValues(new Uint32Array(2)).join("-");
-    this.keys = new Map(); // channel → how many keys it had: the hub remembers those that count up as one
-    const wake = () => document.visibilityState === "visible" && this.wake();
-    addEventListener("online", wake);
-    document.addEventListener("visibilitychange", wake);
-    setInterval(() => this.check(), PATIENCE / 2);
+  #keyCounters = new Map();
+
+  /**
+   * @param {string} url
+   * @param {ConnectionHandlers} handlers
+   */
+  constructor(url, handlers) {
+    this.#url = url;
+    this.#handlers = handlers;
+    addEventListener("online", () => this.#onWake());
+    document.addEventListener("visibilitychange", () => this.#onWake());
+    setInterval(() => this.#checkLiveness(), PING_INTERVAL_MS);
   }
 
-  /** Connects, also if the next try were later. */
+  /** Opens a new connection immediately, replacing the current one. */
   connect() {
-    this.stop();
-    this.retryAt = null;
-    this.heard = Date.now();
-    const socket = (this.socket = new WebSocket(this.url));
-    socket.onopen = () => this.begin(socket);
-    socket.onmessage = ({ data }) => socket === this.socket && this.receive(data);
-    socket.onclose = () => socket === this.socket && this.lose();
-    this.changed();
+    this.disconnect();
+    this.status.retryAt = null;
+    this.#lastReceivedAt = Date.now();
+
+    const socket = new WebSocket(this.#url);
+    this.#socket = socket;
+    socket.onopen = () => this.#onOpen(socket);
+    socket.onmessage = ({ data }) => {
+      if (socket === this.#socket) this.#onMessage(data);
+    };
+    socket.onclose = () => {
+      if (socket === this.#socket) this.#reconnectLater();
+    };
+    this.#handlers.onStatusChange();
   }
 
-  /** Disconnects until `connect`. Pending commands fail, except idempotent ones, which wait for the next connection. */
-  stop() {
-    clearTimeout(this.timer);
-    this.socket?.close();
-    this.socket = null;
-    this.online = false;
-    for (const [id, command] of this.open) {
-      command.waits = Boolean(command.args.once);
-      if (!command.waits) this.settle(id, LOST);
+  /** Closes the connection. Idempotent commands are queued for the next one; all others fail. */
+  disconnect() {
+    clearTimeout(this.#reconnectTimer);
+    this.#socket?.close();
+    this.#socket = null;
+    this.status.isOnline = false;
+    for (const [id, command] of this.#pending) {
+      if (command.idempotencyKey) command.isQueued = true;
+      else this.#settle({ re: id, error: CONNECTION_LOST });
     }
-  }
-
-  async begin(socket) {
-    try {
-      await this.greet((op, args) => this.command(op, args));
-    } catch (error) {
-      if (error.code === "lost" || socket !== this.socket) return;
-      return this.stop();
-    }
-    if (socket !== this.socket) return;
-    this.online = true;
-    this.lostAt = null;
-    this.tries = 0;
-    for (const [id, command] of this.open) {
-      if (!command.waits) continue;
-      if (!command.at || Date.now() - command.at < MEMORY) this.send(id, command);
-      else this.settle(id, LOST);
-    }
-    this.ready();
-  }
-
-  lose() {
-    this.stop();
-    this.lostAt ??= Date.now();
-    const pause = PAUSES[Math.min(this.tries++, PAUSES.length - 1)] * (0.75 + Math.random() / 2);
-    this.retryAt = Date.now() + Math.max(pause, this.asked ?? 0);
-    this.asked = null;
-    this.timer = setTimeout(() => this.connect(), this.retryAt - Date.now());
-    this.changed();
-  }
-
-  /** After a sleep, or when the network is back: find out at once whether the line still works. */
-  wake() {
-    if (this.retryAt) this.connect();
-    else if (this.online) this.ping(3000);
-  }
-
-  check() {
-    if (!this.socket || this.retryAt) return;
-    if (Date.now() - this.heard > PATIENCE * 1.5) this.lose();
-    else if (this.online && document.visibilityState === "visible") this.ping(PATIENCE);
-  }
-
-  async ping(patience) {
-    const [socket, sent] = [this.socket, performance.now()];
-    const timer = setTimeout(() => socket === this.socket && this.heard < Date.now() - patience && this.lose(), patience + 50);
-    await this.request("ping").catch(() => {});
-    clearTimeout(timer);
-    this.delay = performance.now() - sent;
-    this.changed();
-  }
-
-  receive(text) {
-    this.heard = Date.now();
-    const message = JSON.parse(text);
-    if ("re" in message) return this.settle(message.re, message);
-    this.hear(message, text.length);
-    if (message.event !== "closing" || !this.socket) return; // it is the last event of a connection
-    this.asked = message.retry_ms;
-    this.lose();
-  }
-
-  settle(id, { ok, error }) {
-    const command = this.open.get(id);
-    this.open.delete(id);
-    if (error) command?.reject(new Refusal(error));
-    else command?.resolve(ok);
-  }
-
-  /** Sends a command, and resolves to the `ok` of its answer. */
-  request(op, args = {}) {
-    if (this.online) return this.command(op, args);
-    return Promise.reject(new Refusal({ code: "lost", message: "there is no connection to the hub" }));
   }
 
   /**
-   * The same for what must arrive once. Without a connection it waits for one, and it is sent again if that is lost meanwhile.
-   * `before` is one of the `unsent` of an earlier page.
+   * Sends a command and resolves to its result. Rejects with a {@link ProtocolError}.
+   * @type {Request}
    */
-  once(op, args, before) {
-    const about = args.channel ?? args.to;
-    if (!before) this.keys.set(about, (this.keys.get(about) ?? 0) + 1);
-    const once = before?.once ?? `${this.run}-${this.keys.get(about)}`;
-    return this.command(op, { ...args, once }, { at: before?.at, waits: !this.online });
+  request = (op, args) => this.#typed(op, this.requestUntyped(op, args ?? {}));
+
+  /**
+   * Like {@link request}, for a command that the user entered.
+   * @param {string} op
+   * @param {object} args
+   */
+  async requestUntyped(op, args) {
+    if (this.status.isOnline) return this.#submit({ op, args });
+    throw new ProtocolError({ code: DISCONNECTED, message: "not connected to the hub" });
   }
 
-  /** What must arrive once and has not been answered: its arguments, and when it was first sent. */
-  get unsent() {
-    return [...this.open.values()].filter(({ args }) => args.once).map(({ args, at }) => ({ ...args, at }));
+  /**
+   * Sends a message under an idempotency key. While offline the message is queued, and it is
+   * retried if the connection is lost before the reply.
+   * @template {"publish" | "msg"} O
+   * @param {O} op
+   * @param {Commands[O]["args"]} args
+   * @param {UnsentMessage} [retry] The earlier attempt, if the page has reloaded since.
+   */
+  requestIdempotent(op, args, retry) {
+    const idempotencyKey = retry?.once ?? this.#nextKey("to" in args ? args.to : args.channel);
+    const isQueued = !this.status.isOnline;
+    const result = this.#submit({ op, args, idempotencyKey, firstSentAt: retry?.at, isQueued });
+    return this.#typed(op, result);
   }
 
-  command(op, args = {}, { at, waits } = {}) {
+  /** Returns the messages from {@link requestIdempotent} that are still unacknowledged. */
+  unsentMessages() {
+    const commands = [...this.#pending.values()].filter((command) => command.idempotencyKey);
+    return commands.map(
+      ({ args, idempotencyKey, firstSentAt }) =>
+        /** @type {UnsentMessage} */ ({ ...args, once: idempotencyKey, at: firstSentAt }),
+    );
+  }
+
+  /** @param {string} destination */
+  #nextKey(destination) {
+    const counter = (this.#keyCounters.get(destination) ?? 0) + 1;
+    this.#keyCounters.set(destination, counter);
+    return `${this.#keyPrefix}-${counter}`;
+  }
+
+  /**
+   * Casts a result to the type that the protocol specifies. Replies are not validated.
+   * @template {Op} O
+   * @param {O} _op
+   * @param {Promise<unknown>} result
+   */
+  #typed(_op, result) {
+    return /** @type {Promise<Commands[O]["result"]>} */ (result);
+  }
+
+  /**
+   * @param {Omit<PendingCommand, "resolve" | "reject">} fields
+   * @returns {Promise<unknown>}
+   */
+  #submit(fields) {
     return new Promise((resolve, reject) => {
-      const id = this.next++;
-      const command = { op, args, resolve, reject, at, waits };
-      this.open.set(id, command);
-      if (!waits) this.send(id, command);
+      const id = this.#nextId++;
+      const command = { ...fields, resolve, reject };
+      this.#pending.set(id, command);
+      if (!command.isQueued) this.#send(id, command);
     });
   }
 
-  send(id, command) {
-    const repeat = command.at ? true : undefined;
-    command.at ??= Date.now();
-    command.waits = false;
-    // What a socket that is closing does not take is as lost as what was on its way.
-    if (this.socket?.readyState !== WebSocket.OPEN) return;
-    this.socket.send(JSON.stringify({ op: command.op, ...command.args, repeat, id }));
+  /**
+   * @param {number} id
+   * @param {PendingCommand} command
+   */
+  #send(id, command) {
+    const { op, args, idempotencyKey: once } = command;
+    const repeat = command.firstSentAt ? true : undefined;
+    command.firstSentAt ??= Date.now();
+    command.isQueued = false;
+    // On a closing socket, the command is treated like one that was lost in flight.
+    if (this.#socket?.readyState !== WebSocket.OPEN) return;
+    this.#socket.send(JSON.stringify({ op, once, ...args, repeat, id }));
+  }
+
+  /** @param {Reply} reply */
+  #settle({ re: id, ok, error }) {
+    const command = this.#pending.get(id);
+    this.#pending.delete(id);
+    if (error) command?.reject(new ProtocolError(error));
+    else command?.resolve(ok);
+  }
+
+  /** @param {WebSocket} socket */
+  async #onOpen(socket) {
+    try {
+      await this.#handlers.handshake((op, args) =>
+        this.#typed(op, this.#submit({ op, args: args ?? {} })),
+      );
+    } catch (error) {
+      if (socket === this.#socket && !hasCode(error, DISCONNECTED)) this.disconnect();
+      return;
+    }
+    if (socket !== this.#socket) return;
+
+    this.status.isOnline = true;
+    this.status.lostAt = null;
+    this.#failedAttempts = 0;
+    for (const [id, command] of this.#pending) {
+      if (!command.isQueued) continue;
+      const isExpired = command.firstSentAt && Date.now() - command.firstSentAt >= RETRY_WINDOW_MS;
+      if (isExpired) this.#settle({ re: id, error: CONNECTION_LOST });
+      else this.#send(id, command);
+    }
+    this.#handlers.onReady();
+  }
+
+  /** @param {string} text */
+  #onMessage(text) {
+    this.#lastReceivedAt = Date.now();
+    /** @type {Reply | HubEvent} */
+    const frame = JSON.parse(text);
+    if ("re" in frame) {
+      this.#settle(frame);
+      return;
+    }
+
+    this.#handlers.onEvent(frame, text.length);
+    if (frame.event === "closing" && this.#socket) this.#reconnectLater(frame.retry_ms ?? 0);
+  }
+
+  /** Closes the connection and schedules the next attempt, with jitter. */
+  #reconnectLater(minDelayMs = 0) {
+    this.disconnect();
+    const backoff = BACKOFF_MS[this.#failedAttempts++] ?? MAX_BACKOFF_MS;
+    const delay = Math.max(minDelayMs, backoff * (0.75 + Math.random() / 2));
+    this.status.lostAt ??= Date.now();
+    this.status.retryAt = Date.now() + delay;
+    this.#reconnectTimer = setTimeout(() => this.connect(), delay);
+    this.#handlers.onStatusChange();
+  }
+
+  /** Probes the connection, or skips the backoff, when the tab or the network returns. */
+  #onWake() {
+    if (document.hidden) return;
+    if (this.status.retryAt) this.connect();
+    else if (this.status.isOnline) this.#ping(WAKE_PING_TIMEOUT_MS);
+  }
+
+  #checkLiveness() {
+    if (!this.#socket || this.status.retryAt) return;
+    if (Date.now() - this.#lastReceivedAt > IDLE_TIMEOUT_MS) this.#reconnectLater();
+    else if (this.status.isOnline && !document.hidden) this.#ping(PING_TIMEOUT_MS);
+  }
+
+  /** @param {number} timeoutMs */
+  async #ping(timeoutMs) {
+    const socket = this.#socket;
+    const start = performance.now();
+    const timer = setTimeout(() => {
+      const isIdle = Date.now() - this.#lastReceivedAt > timeoutMs;
+      if (socket === this.#socket && isIdle) this.#reconnectLater();
+    }, timeoutMs + 50);
+    await this.request("ping").catch(() => {});
+    clearTimeout(timer);
+    this.status.latencyMs = performance.now() - start;
+    this.#handlers.onStatusChange();
   }
 }

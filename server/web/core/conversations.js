@@ -1,319 +1,547 @@
-// What this page knows: conversations and their messages. Events go in, plain data comes out; no page, no clock, no network.
+// The data model of conversations and their messages. Performs no I/O and reads no clock.
 //
-// A conversation's key is the channel or pattern, or @ and a person's name. Its items are sorted by id: the hub's ids sort by
-// time, and what exists only here (`~`) stands after the last message known at that time.
+// A conversation's items are sorted by ID. The hub's message IDs sort chronologically, and local
+// items get IDs that sort directly after the newest message received so far.
 
-import { sanitize } from "../lib/sanitize.js";
-import { date } from "../lib/text.js";
+/** @import { MessageHeaders } from "../lib/sanitize.js" */
+/** @import { DeepReadonly } from "../lib/types.js" */
+/** @import { ChannelMessageEvent, DirectMessageEvent } from "./protocol.js" */
+/** @import { GroupOptions, WireMessage } from "./protocol.js" */
 
-/** Messages kept of one conversation, and their greatest size. */
-export const KEPT = 10_000;
-const SIZE = 32 << 20;
-/** Direct messages that outlive the page: the hub does not keep them. */
-const SAVED = 50;
-/** Characters of all saved direct messages. Browsers allow about five million per origin. */
-const SAVED_SIZE = 1 << 20;
-/** Direct conversations that the reader has never opened. A sender can start one under each new name. */
+import { isObject, sanitize } from "../lib/sanitize.js";
+import { channelKey, isAnonymous, kindOf, nameOf } from "./names.js";
+
+/**
+ * @typedef {object} Message
+ * @property {"message"} type
+ * @property {string} id
+ * @property {string} from
+ * @property {string} at An ISO 8601 timestamp.
+ * @property {unknown} data The sanitized payload: a string or any other JSON value.
+ * @property {MessageHeaders} headers
+ * @property {number} size In characters.
+ * @property {string} [channel]
+ * @property {string} [delivery] The ID that acknowledges a work queue job.
+ * @property {boolean} [isPending] Whether this is a local echo that the hub has not acknowledged.
+ */
+/**
+ * The result of a slash command, or an incoming service request. Visible only to this user.
+ * @typedef {object} CommandOutput
+ * @property {"output"} type
+ * @property {string} id
+ * @property {string} at An ISO 8601 timestamp.
+ * @property {string} command
+ * @property {unknown} [result]
+ * @property {string} [error]
+ * @property {number} [size] In characters.
+ */
+/** @typedef {{ offlineSeconds: number, recovered: number, lost: number }} Gap Missed messages. */
+/** @typedef {{ type: "notice", id: string, content: string | Gap }} Notice */
+/** @typedef {Message | CommandOutput | Notice} Item */
+/**
+ * @typedef {object} Conversation
+ * @property {string} key See names.js.
+ * @property {Item[]} items
+ * @property {number} size The total size of `items`, in characters.
+ * @property {string} draft
+ * @property {string} lastId The greatest message ID received.
+ * @property {string} [position] The greatest durable message ID. With `lastId`, forms the cursor.
+ * @property {string} lastReadId
+ * @property {string} newDividerId The ID after which the "New" divider stays once all is read.
+ * @property {number} unreadCount
+ * @property {number} mentionCount Unread direct messages, or unread messages that mention the user.
+ * @property {number} maxUnreadPriority
+ * @property {Map<string, string>} sequences The latest message ID of each notification sequence.
+ * @property {number} offlineSeconds The length of the outage being replayed, otherwise 0.
+ * @property {Gap} [gap] The notice that the current replay updates.
+ * @property {GroupOptions} [group]
+ * @property {string | null} [topic]
+ * @property {string} [error] Why the hub rejected the subscription.
+ * @property {number} [historyLimit] The `limit` of the last history request.
+ * @property {boolean} [isLoaded]
+ * @property {boolean} [isLoadingHistory]
+ * @property {boolean} [isHistoryComplete]
+ * @property {boolean} [hasStorageNotice]
+ * @property {boolean} [isMuted]
+ * @property {boolean} [isExpanded] Whether long messages are expanded by default.
+ * @property {boolean} [isUnopened] Whether the user has yet to open this direct conversation.
+ */
+/**
+ * A conversation in the format of local storage.
+ * @typedef {object} SavedConversation
+ * @property {string} key
+ * @property {string} read The ID of the last read message.
+ * @property {string} draft
+ * @property {boolean} [muted]
+ * @property {boolean} [isUnopened]
+ * @property {WireMessage[]} items Empty except for direct conversations.
+ */
+/** @typedef {{ name: string, account?: string, server?: string }} User */
+
+// All sizes are in characters.
+
+export const MAX_ITEMS = 10_000;
+const MAX_CHANNEL_SIZE = 32 << 20;
+const MAX_DIRECT_SIZE = 2 << 20;
+/** Bounds unopened direct conversations, because a sender can start one under each new name. */
 export const MAX_UNOPENED = 100;
-/** Characters of one direct conversation. */
-const DIRECT_SIZE = 2 << 20;
+/** The entry count at which a lookup table is cleared to bound its memory. */
+const MAX_TABLE_ENTRIES = 10_000;
+/** How many of the newest items are searched for a local echo. */
+const ECHO_SEARCH_DEPTH = 50;
 
-export const kind = (key) => (key[0] === "@" ? "person" : /(^|\.)(\*(\.|$)|>$)/.test(key) ? "pattern" : "channel");
-export const title = (key) => key.replace(/^[#@]/, "") || "Channels";
-/** The key of a channel. One that starts with @ gets the # that the hub ignores. */
-export const keyOf = (channel) => (channel[0] === "@" ? `#${channel}` : channel);
+// Direct messages are saved locally because the hub does not store them.
+const MAX_SAVED_MESSAGES = 50;
+const MAX_SAVED_MESSAGE_SIZE = 10_000;
+/** Browsers allow about five million characters per origin. */
+const MAX_SAVED_TOTAL_SIZE = 1 << 20;
 
 const ID_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/** Whether an id is that of a durable message: its last five digits are a multiple of 65,536. */
-const isDurable = (id) => id.length === 12 && [...id.slice(7)].reduce((n, digit) => n * 62 + ID_DIGITS.indexOf(digit), 0) % 65_536 === 0;
 
-/** The scope of a sender's sequence ids. Unnamed clients share one, because each HTTP request gets a new name. */
-const sequenceScope = (from) => (from.startsWith("anon-") ? "" : from.toLowerCase());
-
-/** Converts a message from the hub or from storage into an item. `size` is its length on the wire, in characters. */
-function toItem(message, size) {
-  const { id, from, at, channel, seq, origin, delivery } = message;
-  const content = sanitize(message);
-  return { id, from, at, channel, seq, origin, delivery, ...content, size: size ?? JSON.stringify(content).length };
+/**
+ * Whether `id` belongs to a durable message: its last five digits are a multiple of 65,536.
+ * @param {string} id
+ */
+function isDurableId(id) {
+  if (id.length !== 12) return false;
+  const suffix = [...id.slice(7)].reduce(
+    (value, digit) => value * 62 + ID_DIGITS.indexOf(digit),
+    0,
+  );
+  return suffix % 65_536 === 0;
 }
 
-/** How many items there are up to an id. */
-export function place(items, id) {
-  let [low, high] = [0, items.length];
-  if (!high || items[high - 1].id <= id) return high;
+/**
+ * @param {WireMessage} message
+ * @param {number} [size] The length on the wire, if known.
+ * @returns {Message}
+ */
+function toMessage(message, size) {
+  const { id, from, at, channel, delivery } = message;
+  const content = sanitize(message);
+  size ??= JSON.stringify(content).length;
+  return { type: "message", id, from, at, channel, delivery, ...content, size };
+}
+
+/** @param {Item} item */
+const sizeOf = (item) => (item.type === "notice" ? 0 : (item.size ?? 0));
+
+/**
+ * Returns the index of the first item with an ID greater than `id`, by binary search.
+ * @param {readonly { readonly id: string }[]} items
+ * @param {string} id
+ */
+export function upperBound(items, id) {
+  let low = 0;
+  let high = items.length;
+  // Most messages arrive in order.
+  if ((items.at(-1)?.id ?? "") <= id) return high;
   while (low < high) {
     const middle = (low + high) >> 1;
-    if (items[middle].id <= id) low = middle + 1;
+    if ((items[middle]?.id ?? "") <= id) low = middle + 1;
     else high = middle;
   }
   return low;
 }
 
-export class State {
-  me = { name: "" };
-  talks = new Map();
-  /** Those who send objects, and clients that nobody types into. */
-  programs = new Set();
-  /** channel → origin → the last number, to find what is missing */
-  counts = new Map();
-  serial = 0;
+/**
+ * @param {string} key
+ * @returns {Conversation}
+ */
+export const createConversation = (key) => ({
+  key,
+  items: [],
+  size: 0,
+  draft: "",
+  lastId: "",
+  lastReadId: "",
+  newDividerId: "",
+  unreadCount: 0,
+  mentionCount: 0,
+  maxUnreadPriority: 0,
+  sequences: new Map(),
+  offlineSeconds: 0,
+});
 
-  talk(key) {
-    let talk = this.talks.get(key);
-    if (!talk) {
-      // The cursor is `last`, the greatest id received, and `position`, the greatest id of a durable message.
-      talk = { key, items: [], size: 0, last: "", read: "", mark: "", away: 0, sequences: new Map(), unread: 0, named: 0, urgent: 0, draft: "" };
-      this.talks.set(key, talk);
-    }
-    return talk;
+/**
+ * Returns conversations in sidebar order: channels and patterns, then direct ones, each by name.
+ * @template {DeepReadonly<Conversation>} T
+ * @param {ReadonlyMap<string, T>} conversations
+ */
+export function sortConversations(conversations) {
+  return [...conversations.values()].sort(
+    (a, b) =>
+      Number(kindOf(a.key) === "direct") - Number(kindOf(b.key) === "direct") ||
+      nameOf(a.key).localeCompare(nameOf(b.key)),
+  );
+}
+
+export class Conversations {
+  /** @type {Map<string, Conversation>} */
+  byKey = new Map();
+  /** @type {Set<string>} The names of senders that appear to be automated. */
+  bots = new Set();
+
+  #user;
+  /** @type {Map<string, Map<string, number>>} The last sequence number by channel and origin. */
+  #lastSeq = new Map();
+  #localIdCounter = 0;
+
+  /** @param {Readonly<User>} user The current user. The caller updates this object in place. */
+  constructor(user) {
+    this.#user = user;
   }
 
-  /** The conversations as they are listed: channels and patterns, then people, each by name. */
-  list() {
-    const order = (a, b) => (a.key[0] === "@") - (b.key[0] === "@") || title(a.key).localeCompare(title(b.key));
-    return [...this.talks.values()].sort(order);
+  /** @param {string} key */
+  getOrCreate(key) {
+    const conversation = this.byKey.get(key) ?? createConversation(key);
+    this.byKey.set(key, conversation);
+    return conversation;
   }
 
-  leave(key) {
-    this.talks.delete(key);
-    if (kind(key) === "pattern") this.counts.clear();
-    else this.counts.delete(title(key));
+  /** @param {string} key */
+  delete(key) {
+    this.byKey.delete(key);
+    if (kindOf(key) === "pattern") this.#lastSeq.clear();
+    else this.#lastSeq.delete(nameOf(key));
   }
 
-  /** An id for something that exists only here. */
-  local(talk, now) {
-    const time = now.toString(36) + (this.serial++ % 46656).toString(36).padStart(3, "0");
-    return kind(talk.key) === "person" ? time : `${talk.last || "0"}~${time}`; // before all messages while none is known
-  }
-
-  /** Takes a message or a direct message. Returns where it went, unless it was there already. */
+  /**
+   * Adds an incoming message. Returns `null` if there is nothing new to display.
+   * @param {ChannelMessageEvent | DirectMessageEvent} event
+   * @param {number} size The length on the wire.
+   * @param {number} now In Unix milliseconds.
+   */
   receive(event, size, now) {
-    const direct = event.event === "direct";
-    const key = direct ? `@${this.address(event)}` : keyOf(event.via ?? event.channel);
-    const talk = direct ? this.directTalk(key) : this.talks.get(key);
-    if (!talk) return null;
-    const item = toItem(event, size);
-    item.id ??= this.local(talk, now);
-    if (!direct) this.count(talk, item, now);
-    if (!direct && item.id > talk.last) talk.last = item.id;
-    if (!direct && isDurable(item.id) && item.id > talk.position) talk.position = item.id;
-    if (item.from === this.me.name) this.replace(talk, item);
-    return this.add(talk, item) ? { talk, item } : null;
-  }
+    const conversation =
+      event.event === "direct"
+        ? this.#directConversation(event)
+        : this.byKey.get(channelKey(event.via ?? event.channel));
+    if (!conversation) return null;
 
-  /** The conversation for an incoming direct message. A new one evicts the oldest unopened one beyond `MAX_UNOPENED`. */
-  directTalk(key) {
-    if (this.talks.has(key)) return this.talks.get(key);
-    const unopened = [...this.talks.values()].filter((talk) => talk.isUnopened);
-    if (unopened.length >= MAX_UNOPENED) this.talks.delete(unopened[0].key);
-    return Object.assign(this.talk(key), { isUnopened: true });
-  }
-
-  /** How to answer somebody: people on other servers are NAME@SERVER. */
-  address({ from, origin }) {
-    const server = origin.replace(/-[^-]*$/, "");
-    return !this.me.server || server === this.me.server ? from : `${from}@${server}`;
-  }
-
-  /** What the hub sends back takes the place of what was shown at once. */
-  replace(talk, item) {
-    const same = ({ pending, data }) => pending && JSON.stringify(data) === JSON.stringify(item.data);
-    const at = talk.items.slice(-50).findIndex(same);
-    if (at >= 0) talk.items.splice(Math.max(0, talk.items.length - 50) + at, 1);
-  }
-
-  /** Finds out what is missing, and says so above the message. */
-  count(talk, { channel, origin, seq }, now) {
-    // Transient messages are not numbered.
-    if (seq === 0) return;
-    if (this.counts.size > KEPT) this.counts.clear();
-    if (!this.counts.has(channel)) this.counts.set(channel, new Map());
-    const numbers = this.counts.get(channel);
-    const last = numbers.get(origin);
-    if (last === undefined || seq > last) numbers.set(origin, seq);
-    const lost = last === undefined ? 0 : Math.max(0, seq - last - 1);
-    if (!lost && !talk.away) return;
-    if (!talk.gap || !talk.away) talk.gap = this.remark(talk, { away: talk.away, fetched: 0, lost: 0 }, now);
-    talk.gap.lost += lost;
-    talk.gap.fetched += talk.away ? 1 : 0;
-  }
-
-  /** Puts a remark of the hub or of this page between the messages: a text, or what is missing. */
-  remark(talk, note, now) {
-    if (note) this.insert(talk, { id: this.local(talk, now), note });
-    return note;
-  }
-
-  /** Puts the answer to a command after what has come so far. */
-  remember(talk, answer, now) {
-    this.insert(talk, { id: this.local(talk, now), at: new Date(now).toISOString(), ...answer });
-  }
-
-  /** Until `caughtUp`, messages are those that were missed in so many seconds. */
-  catchUp(talk, seconds) {
-    talk.away = seconds;
-    talk.gap = null;
-  }
-
-  caughtUp(talk) {
-    talk.away = 0;
-  }
-
-  /** Puts an item in its place, unless it is there, and evicts the oldest items beyond the limits. */
-  insert(talk, item) {
-    const at = place(talk.items, item.id);
-    if (talk.items[at - 1]?.id === item.id) return false;
-    talk.items.splice(at, 0, item);
-    talk.size += item.size ?? 0;
-    const maxSize = kind(talk.key) === "person" ? DIRECT_SIZE : SIZE;
-    while (talk.items.length > KEPT || (talk.size > maxSize && talk.items.length > 1)) this.remove(talk, 0);
-    return true;
-  }
-
-  remove(talk, index) {
-    talk.size -= talk.items.splice(index, 1)[0].size ?? 0;
-  }
-
-  /** Removes the same sender's earlier notification with this sequence id. Returns whether there is something to show. */
-  supersede(talk, { id, from, channel, headers }) {
-    const name = `${channel} ${sequenceScope(from)} ${headers.sequence}`;
-    const last = talk.sequences.get(name) ?? "";
-    if (last >= id) return false;
-    if (talk.sequences.size > KEPT) talk.sequences.clear();
-    talk.sequences.set(name, id);
-    const at = place(talk.items, last) - 1;
-    if (talk.items[at]?.id === last) {
-      this.remove(talk, at);
-      if (last > talk.read && from !== this.me.name && talk.unread > 0) talk.unread--;
+    const id = event.id ?? this.#localId(conversation, now);
+    const message = toMessage({ ...event, id }, size);
+    if (event.event === "message") {
+      this.#detectGap(conversation, event, now);
+      if (id > conversation.lastId) conversation.lastId = id;
+      const { position } = conversation;
+      if (position !== undefined && isDurableId(id) && id > position) conversation.position = id;
     }
-    return !headers.isRemoval;
+    if (message.from === this.#user.name) this.#removeEchoOf(conversation, message);
+    return this.#addMessage(conversation, message) ? { conversation, message } : null;
   }
 
-  add(talk, item) {
-    if (item.headers.sequence && !this.supersede(talk, item)) return false;
-    if (!this.insert(talk, item)) return false;
-    if (this.programs.size > KEPT) this.programs.clear();
-    if (item.data !== null && typeof item.data === "object") this.programs.add(item.from);
-    if (item.id > talk.read) this.note(talk, item);
-    return true;
+  /**
+   * Adds stored messages. Messages newer than `lastReadId` count as unread.
+   * @param {Conversation} conversation
+   * @param {WireMessage[]} messages
+   */
+  addHistory(conversation, messages) {
+    for (const message of messages) this.#addMessage(conversation, toMessage(message));
   }
 
-  /** Counts one more unread message. */
-  note(talk, item) {
-    if (item.from === this.me.name || item.answer || item.note) return;
-    talk.unread++;
-    talk.named += this.names(talk, item);
-    talk.urgent = Math.max(talk.urgent, item.headers.priority);
+  /**
+   * @param {Conversation} conversation
+   * @param {Notice["content"]} content
+   * @param {number} now In Unix milliseconds.
+   */
+  addNotice(conversation, content, now) {
+    if (!content) return;
+    this.#insert(conversation, { type: "notice", id: this.#localId(conversation, now), content });
   }
 
-  /** Whether a message is for the reader: written to them, or with their name in it. */
-  names(talk, { data, headers }) {
-    if (kind(talk.key) === "person") return true;
+  /**
+   * @param {Conversation} conversation
+   * @param {Omit<CommandOutput, "type" | "id" | "at">} output
+   * @param {number} now In Unix milliseconds.
+   */
+  addOutput(conversation, output, now) {
+    const id = this.#localId(conversation, now);
+    this.#insert(conversation, { type: "output", id, at: new Date(now).toISOString(), ...output });
+  }
+
+  /**
+   * Adds a local echo of an outgoing message. Follow with `confirmPending` or `removePending`.
+   * @param {Conversation} conversation
+   * @param {{ data: string, headers?: Record<string, string> }} content
+   * @param {number} now In Unix milliseconds.
+   */
+  addPending(conversation, content, now) {
+    const id = this.#localId(conversation, now);
+    const at = new Date(now).toISOString();
+    const message = toMessage({ ...content, id, from: this.#user.name, at }, 0);
+    message.isPending = true;
+    this.#insert(conversation, message);
+    conversation.newDividerId = "";
+    return message;
+  }
+
+  /**
+   * Gives a local echo its final ID, unless the delivered message has already replaced it.
+   * @param {Conversation} conversation
+   * @param {Message} message
+   */
+  confirmPending(conversation, message, id = message.id) {
+    if (this.removePending(conversation, message)) {
+      this.#insert(conversation, { ...message, id, isPending: false });
+    }
+  }
+
+  /**
+   * Removes a local echo. Returns whether it was present.
+   * @param {Conversation} conversation
+   * @param {Message} message
+   */
+  removePending(conversation, message) {
+    const index = conversation.items.lastIndexOf(message);
+    if (index >= 0) this.#removeAt(conversation, index);
+    return index >= 0;
+  }
+
+  /**
+   * Records the cursor at which live delivery starts. In a new conversation, all earlier messages
+   * count as read.
+   * @param {Conversation} conversation
+   * @param {{ id: string, position?: string }} cursor
+   */
+  setSubscribed(conversation, { id, position }) {
+    conversation.position = position;
+    if (id > conversation.lastId) conversation.lastId = id;
+    conversation.lastReadId ||= id;
+  }
+
+  /**
+   * Counts incoming messages as recovered from an outage, until `endReplay`.
+   * @param {Conversation} conversation
+   * @param {number} offlineSeconds
+   */
+  beginReplay(conversation, offlineSeconds) {
+    conversation.offlineSeconds = offlineSeconds;
+    conversation.gap = undefined;
+  }
+
+  /** @param {Conversation} conversation */
+  endReplay(conversation) {
+    conversation.offlineSeconds = 0;
+  }
+
+  /** @param {Conversation} conversation */
+  markRead(conversation) {
+    conversation.lastReadId = conversation.items.at(-1)?.id ?? conversation.lastReadId;
+    conversation.unreadCount = 0;
+    conversation.mentionCount = 0;
+    conversation.maxUnreadPriority = 0;
+  }
+
+  /**
+   * Like `markRead`, but the "New" divider stays above the messages that were unread.
+   * @param {Conversation} conversation
+   */
+  markReadWithDivider(conversation) {
+    conversation.newDividerId = conversation.lastReadId;
+    this.markRead(conversation);
+  }
+
+  /**
+   * Whether a message is direct, or contains the user's name as a whole word.
+   * @param {Conversation} conversation
+   * @param {Message} message
+   */
+  isMention(conversation, { data, headers }) {
+    if (kindOf(conversation.key) === "direct") return true;
+    const name = this.#user.name.toLowerCase();
+    if (!name) return false;
+
     const text = `${headers.title} ${typeof data === "string" ? data : ""}`.toLowerCase();
-    const name = this.me.name.toLowerCase();
-    for (let at = text.indexOf(name); name && at >= 0; at = text.indexOf(name, at + 1)) {
-      if (!/[\w-]/.test(text[at - 1] ?? " ") && !/[\w-]/.test(text[at + name.length] ?? " ")) return true;
+    for (let index = text.indexOf(name); index >= 0; index = text.indexOf(name, index + 1)) {
+      const neighbors = text.charAt(index - 1) + text.charAt(index + name.length);
+      if (!/[\w-]/.test(neighbors)) return true;
     }
     return false;
   }
 
-  /** From this id on, everything comes live. In a new conversation, what was said before counts as read. */
-  joined(talk, id, position) {
-    talk.position = position;
-    if (id > talk.last) talk.last = id;
-    talk.read ||= id;
+  /** @returns {SavedConversation[]} */
+  serialize() {
+    let budget = MAX_SAVED_TOTAL_SIZE;
+    /** @param {Item[]} items */
+    const newestWithinBudget = (items) => {
+      const candidates = items
+        .filter((item) => item.type === "message")
+        .filter(({ isPending, size }) => !isPending && size <= MAX_SAVED_MESSAGE_SIZE);
+      const saved = [];
+      for (const { id, from, at, data } of candidates.slice(-MAX_SAVED_MESSAGES).reverse()) {
+        if (budget > 0) budget -= JSON.stringify({ id, from, at, data }).length;
+        if (budget <= 0) break;
+        saved.unshift({ id, from, at, data });
+      }
+      return saved;
+    };
+
+    // Conversations that the user has opened get the budget first.
+    return sortConversations(this.byKey)
+      .sort((a, b) => Number(a.isUnopened ?? false) - Number(b.isUnopened ?? false))
+      .map(({ key, lastReadId, isMuted, draft, isUnopened, items }) => ({
+        key,
+        read: lastReadId,
+        muted: isMuted,
+        draft,
+        isUnopened,
+        items: kindOf(key) === "direct" ? newestWithinBudget(items) : [],
+      }));
   }
 
-  /** Takes messages of the past. They are unread if they came after the last one that was read. */
-  history(talk, messages) {
-    for (const message of messages) this.add(talk, toItem(message));
-  }
-
-  /** The reader comes to what is unread. The rule above it stays until they go. */
-  arrive(talk) {
-    talk.mark = talk.read;
-    this.markRead(talk);
-  }
-
-  markRead(talk) {
-    talk.read = talk.items.at(-1)?.id ?? talk.read;
-    talk.unread = talk.named = talk.urgent = 0;
-  }
-
-  /** Shows at once what is being sent. `sent` or `unsent` follows. */
-  say(talk, data, headers, now) {
-    const item = { id: this.local(talk, now), from: this.me.name, at: new Date(now).toISOString(), ...sanitize({ data, headers }), pending: true };
-    this.insert(talk, item);
-    talk.mark = "";
-    return item;
-  }
-
-  /** The hub has it. If it has come back meanwhile, nothing is left to do. */
-  sent(talk, item, id = item.id) {
-    if (this.unsent(talk, item)) this.insert(talk, { ...item, id, pending: false });
-  }
-
-  unsent(talk, item) {
-    const at = talk.items.lastIndexOf(item);
-    return at >= 0 && talk.items.splice(at, 1).length > 0;
-  }
-
-  /** What the next page goes on with. */
-  save() {
-    let budget = SAVED_SIZE;
-    const isSaved = (item) => item.from && !item.pending && !(item.size > 10_000);
-    const newest = (items) => items.filter(isSaved).slice(-SAVED).map(({ id, from, at, data }) => ({ id, from, at, data }))
-      .reverse().filter((item) => budget > 0 && (budget -= JSON.stringify(item).length) >= 0).reverse();
-    // Conversations that the reader has opened get the budget first.
-    const talks = this.list().sort((a, b) => Boolean(a.isUnopened) - Boolean(b.isUnopened));
-    return talks.map(({ key, read, muted, draft, isUnopened, items }) =>
-      ({ key, read, muted, draft, isUnopened, items: kind(key) === "person" ? newest(items) : [] }));
-  }
-
+  /** @param {SavedConversation[]} saved */
   restore(saved) {
-    for (const { key, read, muted, draft, isUnopened, items } of saved) {
-      this.history(Object.assign(this.talk(key), { read, muted, draft, isUnopened }), items);
+    for (const { key, read, muted, draft = "", isUnopened, items } of saved) {
+      const conversation = this.getOrCreate(key);
+      Object.assign(conversation, { lastReadId: read, isMuted: muted, draft, isUnopened });
+      this.addHistory(conversation, items);
     }
   }
-}
 
-/** The names of a flat object of short values, which is shown as a row of a table. */
-export function columns(data) {
-  if (data === null || typeof data !== "object" || Array.isArray(data)) return null;
-  const entries = Object.entries(data);
-  const short = ([name, value]) => name.length <= 24 && typeof value !== "object" && String(value).length <= 32;
-  return entries.length > 0 && entries.length <= 8 && entries.every(short) ? entries.map(([name]) => name) : null;
-}
-
-/** How the items from `first` to `last` are laid out: rules between them, and what need not be repeated. */
-export function layout({ items, unread, read, mark }, first, last) {
-  const rows = [];
-  const seen = unread ? read : mark;
-  let previous = items[first - 1];
-  let isBroken = false;
-  for (const item of items.slice(first, last)) {
-    if (item.note) {
-      rows.push({ id: item.id, rule: "gap", note: item.note });
-      isBroken = true;
-      continue;
-    }
-    const isSameMinute = previous?.at?.slice(0, 16) === item.at.slice(0, 16); // cheaper than to ask for the date
-    const isNewDay = !isSameMinute && (!previous?.at || date(item.at) !== date(previous.at));
-    const isNew = seen && item.id > seen && !(previous?.id > seen);
-    if (isNewDay) rows.push({ id: `day ${item.id}`, rule: "day", text: date(item.at) });
-    if (isNew) rows.push({ id: "new", rule: "new", text: "New" });
-    isBroken ||= isNewDay || isNew;
-    const follows = !isBroken && previous.from === item.from && previous.channel === item.channel && !item.answer;
-    const names = follows && !item.headers?.title && columns(item.data);
-    rows.push({
-      id: item.id,
-      item,
-      time: isBroken || !isSameMinute,
-      name: !follows || new Date(item.at) - new Date(previous.at) > 300_000,
-      same: Boolean(names) && String(names) === String(columns(previous.data)),
-    });
-    isBroken = false;
-    previous = item;
+  /**
+   * Generates an ID for an item that has none from the hub.
+   * @param {Conversation} conversation
+   * @param {number} now
+   */
+  #localId({ key, lastId }, now) {
+    const counter = (this.#localIdCounter++ % 36 ** 3).toString(36).padStart(3, "0");
+    const suffix = now.toString(36) + counter;
+    // Until the first message arrives, "0" sorts local items before the history.
+    return kindOf(key) === "direct" ? suffix : `${lastId || "0"}~${suffix}`;
   }
-  return rows;
+
+  /**
+   * Returns the conversation with a sender, creating it if necessary. Evicts the oldest unopened
+   * conversation beyond {@link MAX_UNOPENED}.
+   * @param {DirectMessageEvent} event
+   */
+  #directConversation({ from, origin }) {
+    // Users on other servers are addressed as NAME@SERVER.
+    const server = origin.replace(/-[^-]*$/, "");
+    const isLocal = !this.#user.server || server === this.#user.server;
+    const key = isLocal ? `@${from}` : `@${from}@${server}`;
+    const existing = this.byKey.get(key);
+    if (existing) return existing;
+
+    const unopened = [...this.byKey.values()].filter(({ isUnopened }) => isUnopened);
+    if (unopened[0] && unopened.length >= MAX_UNOPENED) this.byKey.delete(unopened[0].key);
+    const conversation = this.getOrCreate(key);
+    conversation.isUnopened = true;
+    return conversation;
+  }
+
+  /**
+   * Removes the local echo that matches a message delivered back to its sender.
+   * @param {Conversation} conversation
+   * @param {Message} message
+   */
+  #removeEchoOf(conversation, message) {
+    const echo = conversation.items
+      .slice(-ECHO_SEARCH_DEPTH)
+      .filter((item) => item.type === "message")
+      .find(({ isPending, data }) => isPending && data === message.data);
+    if (echo) this.removePending(conversation, echo);
+  }
+
+  /**
+   * Adds or updates a gap notice if sequence numbers were skipped or a replay is in progress.
+   * @param {Conversation} conversation
+   * @param {ChannelMessageEvent} event
+   * @param {number} now
+   */
+  #detectGap(conversation, { channel, origin, seq }, now) {
+    // Transient messages have no sequence number.
+    if (seq === 0) return;
+    if (this.#lastSeq.size > MAX_TABLE_ENTRIES) this.#lastSeq.clear();
+    const byOrigin = this.#lastSeq.get(channel) ?? new Map();
+    this.#lastSeq.set(channel, byOrigin);
+
+    const previous = byOrigin.get(origin) ?? seq;
+    byOrigin.set(origin, Math.max(previous, seq));
+    const lost = Math.max(0, seq - previous - 1);
+    const { offlineSeconds } = conversation;
+    if (!lost && !offlineSeconds) return;
+
+    if (!conversation.gap || !offlineSeconds) {
+      conversation.gap = { offlineSeconds, recovered: 0, lost: 0 };
+      this.addNotice(conversation, conversation.gap, now);
+    }
+    conversation.gap.lost += lost;
+    if (offlineSeconds) conversation.gap.recovered++;
+  }
+
+  /**
+   * Inserts a message and updates the unread counters. Returns whether it was inserted.
+   * @param {Conversation} conversation
+   * @param {Message} message
+   */
+  #addMessage(conversation, message) {
+    if (message.headers.sequence && !this.#supersede(conversation, message)) return false;
+    if (!this.#insert(conversation, message)) return false;
+
+    if (this.bots.size > MAX_TABLE_ENTRIES) this.bots.clear();
+    if (isObject(message.data)) this.bots.add(message.from);
+
+    if (message.id > conversation.lastReadId && message.from !== this.#user.name) {
+      conversation.unreadCount++;
+      if (this.isMention(conversation, message)) conversation.mentionCount++;
+      const { priority } = message.headers;
+      conversation.maxUnreadPriority = Math.max(conversation.maxUnreadPriority, priority);
+    }
+    return true;
+  }
+
+  /**
+   * Removes the sender's earlier notification with the same sequence ID. Returns whether the new
+   * message should be displayed.
+   * @param {Conversation} conversation
+   * @param {Message} message
+   */
+  #supersede(conversation, { id, from, channel, headers }) {
+    const { sequences, items } = conversation;
+    // Anonymous senders share one scope, because each HTTP request gets a new name.
+    const scope = isAnonymous(from) ? "" : from.toLowerCase();
+    const sequenceKey = `${channel} ${scope} ${headers.sequence}`;
+    const previousId = sequences.get(sequenceKey) ?? "";
+    if (previousId >= id) return false;
+    if (sequences.size > MAX_TABLE_ENTRIES) sequences.clear();
+    sequences.set(sequenceKey, id);
+
+    const index = upperBound(items, previousId) - 1;
+    if (items[index]?.id === previousId) {
+      this.#removeAt(conversation, index);
+      const wasUnread = previousId > conversation.lastReadId && from !== this.#user.name;
+      if (wasUnread && conversation.unreadCount > 0) conversation.unreadCount--;
+    }
+    return !headers.isRemoval;
+  }
+
+  /**
+   * Inserts an item in ID order and evicts the oldest items beyond the limits. Returns `false` for
+   * a duplicate.
+   * @param {Conversation} conversation
+   * @param {Item} item
+   */
+  #insert(conversation, item) {
+    const { items, key } = conversation;
+    const index = upperBound(items, item.id);
+    if (items[index - 1]?.id === item.id) return false;
+    items.splice(index, 0, item);
+    conversation.size += sizeOf(item);
+
+    const maxSize = kindOf(key) === "direct" ? MAX_DIRECT_SIZE : MAX_CHANNEL_SIZE;
+    while (items.length > MAX_ITEMS || (conversation.size > maxSize && items.length > 1)) {
+      this.#removeAt(conversation, 0);
+    }
+    return true;
+  }
+
+  /**
+   * @param {Conversation} conversation
+   * @param {number} index
+   */
+  #removeAt(conversation, index) {
+    for (const item of conversation.items.splice(index, 1)) conversation.size -= sizeOf(item);
+  }
 }

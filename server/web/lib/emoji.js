@@ -1,6 +1,6 @@
-// Tags that are the names of emoji, as senders of notifications use them: they stand before the title, and other tags stay words.
-// These are the most used ones, under the names that GitHub and ntfy give them.
+// Maps message tags to emoji. Covers the most common short codes of GitHub and ntfy.
 
+/** Comma-separated entries, each an emoji followed by its short codes. */
 const TABLE = `
 👍 +1 thumbsup, 👎 -1 thumbsdown, 💯 100, 👌 ok_hand, 👏 clap, 🙏 pray, 💪 muscle, 👋 wave, 🙌 raised_hands, 👀 eyes, 🧠 brain,
 👉 point_right, 👈 point_left, 👇 point_down, 👆 point_up_2, ✋ hand raised_hand, 🤝 handshake, 🤞 crossed_fingers,
@@ -37,14 +37,27 @@ const TABLE = `
 🌡️ thermometer, 🌙 crescent_moon, 🌈 rainbow, 🌍 earth_africa, 🌎 earth_americas, 🌏 earth_asia, 🌱 seedling, 🌲 evergreen_tree, 🌵 cactus,
 ☕ coffee, 🍺 beer, 🍻 beers, 🍷 wine_glass, 🍕 pizza, 🍔 hamburger, 🍎 apple, 🍌 banana, 🍪 cookie, 🍰 cake, 🍴 fork_and_knife, 💊 pill, 💉 syringe`;
 
-const NAMES = new Map(TABLE.trim().split(/,\s/).flatMap((row) => {
-  const [sign, ...names] = row.split(" ");
-  return names.map((name) => [name, sign]);
-}));
+const EMOJI_BY_CODE = new Map(
+  TABLE.trim()
+    .split(/,\s/)
+    .flatMap((entry) => {
+      const [emoji, ...codes] = entry.split(" ");
+      return codes.map((code) => [code, emoji]);
+    }),
+);
 
-/** What the header `tags` says: its emoji, ready to stand before a text, and the other tags. */
-export function signs(header = "") {
-  const tags = String(header).split(",").map((tag) => tag.trim()).filter(Boolean);
-  const emoji = tags.filter((tag) => NAMES.has(tag)).map((tag) => `${NAMES.get(tag)} `);
-  return [emoji.join(""), tags.filter((tag) => !NAMES.has(tag))];
+/**
+ * Splits the `tags` header into emoji, each followed by a space, and the remaining tags.
+ * @param {string} [header]
+ */
+export function parseTags(header = "") {
+  const tags = header
+    .split(",")
+    .map((tag) => tag.trim())
+    .filter(Boolean);
+  const codes = tags.filter((tag) => EMOJI_BY_CODE.has(tag));
+  return {
+    emoji: codes.map((code) => `${EMOJI_BY_CODE.get(code)} `).join(""),
+    tags: tags.filter((tag) => !EMOJI_BY_CODE.has(tag)),
+  };
 }

@@ -1,119 +1,230 @@
-// Turns text into a small tree for dom.js: strings, and arrays of a tag, its attributes and children. It knows the part of
-// Markdown that people write in a chat. Links lead to http and https only, and no HTML is ever taken over.
+// Parses the subset of Markdown that is common in chat into element trees for dom.js.
 //
-// Whatever stands between two signs has a greatest length, so that no text takes long.
+// Raw HTML is never interpreted, and links are limited to HTTP and HTTPS. Every span has a maximum
+// length, which bounds regex backtracking on hostile input.
+
+/** @import { Child, Props, Tree } from "./dom.js" */
 
 import { parseUrl } from "./sanitize.js";
-import { visible } from "./text.js";
+import { escapeControls } from "./text.js";
 
-const INLINE =
-  /`([^`\n]{1,300})`|\*\*(\S[^*\n]{0,300})\*\*|(?<![\w*])[*_](?![\s*_])([^*_\n]{1,300})(?<!\s)[*_](?![\w*])|~~([^~\n]{1,300})~~|\[([^[\]\n]{1,300})\]\((https?:\/\/[^\s)]{1,2000})\)|(https?:\/\/[^\s<>"`]{1,2000})/g;
-const LINK = /(https?:\/\/[^\s<>"`]{1,2000})/g;
-
-/** Elements in the tree of one text. A text that needs more is shown without formatting. */
+/** The element limit for one text. A text that exceeds it is displayed without formatting. */
 export const MAX_ELEMENTS = 500;
-const MAX_MARKS = 50;
+const MAX_HIGHLIGHTS = 50;
 
-const countElements = (tree) => tree.reduce((sum, node) => sum + (Array.isArray(node) ? 1 + countElements(node) : 0), 0);
+const BARE_URL = /(https?:\/\/[^\s<>"`]{1,2000})/g;
+const INLINE_SPAN = new RegExp(
+  [
+    /`(?<code>[^`\n]{1,300})`/,
+    /\*\*(?<bold>\S[^*\n]{0,300})\*\*/,
+    /(?<![\w*])[*_](?![\s*_])(?<italic>[^*_\n]{1,300})(?<!\s)[*_](?![\w*])/,
+    /~~(?<deleted>[^~\n]{1,300})~~/,
+    /\[(?<label>[^[\]\n]{1,300})\]\((?<target>https?:\/\/[^\s)]{1,2000})\)/,
+    BARE_URL,
+  ]
+    .map(({ source }) => source)
+    .join("|"),
+  "g",
+);
+const LIST_ITEM = /^\s{0,8}(?:[-*+]|(?<number>\d{1,9})[.)])\s+(?<content>.*)$/;
 
-/** A link to a URL that `parseUrl` has accepted. If the label looks like the URL of another host, the real host follows it. */
-export function link(url, props, ...label) {
-  const { host } = new URL(url);
-  const text = (node) => (Array.isArray(node) ? node.slice(2).map(text).join("") : typeof node === "string" ? node : "");
-  const claimed = /(?:https?:\/\/|(?=www\.))([^\s/?#]+)/i.exec(label.map(text).join("").replace(/\p{Cf}/gu, ""))?.[1];
-  if (claimed && claimed.toLowerCase() !== host) label.push(` (${host})`);
-  return ["a", { href: String(url), target: "_blank", rel: "noopener noreferrer", ...props }, ...label];
+/**
+ * @param {Tree} tree
+ * @returns {Child[]}
+ */
+const childrenOf = ([, , ...children]) => children;
+
+/**
+ * @param {Child[]} nodes
+ * @returns {number}
+ */
+function countElements(nodes) {
+  let count = 0;
+  for (const node of nodes) {
+    if (Array.isArray(node)) count += 1 + countElements(childrenOf(node));
+  }
+  return count;
 }
 
-/** Links a bare URL without its trailing punctuation. Scans backwards, because a regex anchored at the end would backtrack. */
-function bare(text) {
-  const trailing = text.includes("(") ? ".,;:!?'*_" : ".,;:!?'*_)";
+/**
+ * @param {Child} node
+ * @returns {string}
+ */
+function textOf(node) {
+  if (Array.isArray(node)) return childrenOf(node).map(textOf).join("");
+  return typeof node === "string" ? node : "";
+}
+
+/**
+ * Builds an external link. If the label looks like a URL on another host, appends the real host.
+ * @param {Readonly<URL> | string} url Must have passed `parseUrl`.
+ * @param {Props} props
+ * @param {...Child} label
+ * @returns {Tree}
+ */
+export function link(url, props, ...label) {
+  const href = String(url);
+  const { host } = new URL(href);
+  const labelText = label
+    .map(textOf)
+    .join("")
+    .replace(/\p{Cf}/gu, "");
+  const claimedHost = /(?:https?:\/\/|(?=www\.))([^\s/?#]+)/i.exec(labelText)?.[1];
+  if (claimedHost && claimedHost.toLowerCase() !== host) label.push(` (${host})`);
+  return ["a", { href, target: "_blank", rel: "noopener noreferrer", ...props }, ...label];
+}
+
+/**
+ * Links a bare URL, excluding its trailing punctuation.
+ * @param {string} text
+ * @returns {Child[]}
+ */
+function autolink(text) {
+  // Scans backwards, because a regex anchored at the end would backtrack.
+  const punctuation = text.includes("(") ? ".,;:!?'*_" : ".,;:!?'*_)";
   let end = text.length;
-  while (trailing.includes(text[end - 1])) end--;
+  while (end > 0 && punctuation.includes(text.charAt(end - 1))) end--;
+
   const url = text.slice(0, end);
   return parseUrl(url) ? [link(url, {}, url), text.slice(end)].filter(Boolean) : [text];
 }
 
-const quote = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
-/** What `marked` looks for: a name where it stands alone, or a text anywhere. */
-export const word = (name) => name && new RegExp(`(?<![\\w-])(${quote(name)})(?![\\w-])`, "i");
-export const anywhere = (text) => new RegExp(`(${quote(text)})`, "i");
+/** @param {string} text */
+const escapeRegExp = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
 
-/** Marks the first `MAX_MARKS` matches of a pattern, which may be missing. */
-export function marked(text, pattern) {
+/**
+ * Returns a {@link highlight} pattern that matches `word` as a whole word.
+ * @param {string} word
+ */
+export const wordPattern = (word) =>
+  word ? new RegExp(`(?<![\\w-])(${escapeRegExp(word)})(?![\\w-])`, "i") : undefined;
+
+/**
+ * Returns a {@link highlight} pattern that matches `text` anywhere.
+ * @param {string} text
+ */
+export const substringPattern = (text) => new RegExp(`(${escapeRegExp(text)})`, "i");
+
+/**
+ * Wraps the first {@link MAX_HIGHLIGHTS} matches of `pattern` in `<mark>`.
+ * @param {string} text
+ * @param {RegExp} [pattern] Must capture the whole match in its only group.
+ * @returns {Child[]}
+ */
+export function highlight(text, pattern) {
   const parts = pattern ? text.split(pattern) : [text];
-  if (parts.length > 2 * MAX_MARKS) parts.push(parts.splice(2 * MAX_MARKS).join(""));
-  return parts.map((part, n) => (n % 2 ? ["mark", {}, part] : part)).filter((part) => part !== "");
+  if (parts.length > 2 * MAX_HIGHLIGHTS) parts.push(parts.splice(2 * MAX_HIGHLIGHTS).join(""));
+  return parts
+    .map(/** @returns {Child} */ (part, index) => (index % 2 ? ["mark", {}, part] : part))
+    .filter((part) => part !== "");
 }
 
-function pieces(text, pattern, own, make) {
-  const out = [];
+/**
+ * Replaces each match of `spanPattern` with the result of `parseSpan`, and highlights the rest.
+ * @param {string} text
+ * @param {RegExp} spanPattern
+ * @param {RegExp | undefined} highlightPattern
+ * @param {(match: RegExpExecArray) => Child[]} parseSpan
+ */
+function replaceSpans(text, spanPattern, highlightPattern, parseSpan) {
+  /** @type {Child[]} */
+  const nodes = [];
   let end = 0;
-  for (const found of text.matchAll(pattern)) {
-    out.push(...marked(text.slice(end, found.index), own), ...make(found));
-    end = found.index + found[0].length;
-    if (out.length > 2 * MAX_ELEMENTS) break;
+  for (const match of text.matchAll(spanPattern)) {
+    nodes.push(...highlight(text.slice(end, match.index), highlightPattern), ...parseSpan(match));
+    end = match.index + match[0].length;
+    if (nodes.length > 2 * MAX_ELEMENTS) break;
   }
-  out.push(...marked(text.slice(end), own));
-  return out;
+  nodes.push(...highlight(text.slice(end), highlightPattern));
+  return nodes;
 }
 
-/** Text as it is, with its addresses as links and the reader's own name marked. */
-export function plain(text, own) {
-  const tree = pieces(visible(text), LINK, own, ([url]) => bare(url));
-  return countElements(tree) > MAX_ELEMENTS ? [visible(text)] : tree;
+/**
+ * Turns the URLs in plain text into links.
+ * @param {string} text
+ * @param {RegExp} [highlightPattern]
+ */
+export function linkify(text, highlightPattern) {
+  const escaped = escapeControls(text);
+  const nodes = replaceSpans(escaped, BARE_URL, highlightPattern, ([url]) => autolink(url));
+  return countElements(nodes) > MAX_ELEMENTS ? [escaped] : nodes;
 }
 
-function inline(text, own) {
-  return pieces(text, INLINE, own, ([source, code, bold, italic, struck, label, target, url]) => {
+/**
+ * @param {string} text
+ * @param {RegExp} [highlightPattern]
+ * @returns {Child[]}
+ */
+function parseInline(text, highlightPattern) {
+  return replaceSpans(text, INLINE_SPAN, highlightPattern, (match) => {
+    const { code, bold, italic, deleted, label, target } = match.groups ?? {};
     if (code) return [["code", {}, code]];
-    if (bold) return [["b", {}, ...inline(bold, own)]];
-    if (italic) return [["em", {}, ...inline(italic, own)]];
-    if (struck) return [["s", {}, ...inline(struck, own)]];
-    if (label) return [parseUrl(target) ? link(target, {}, label) : source];
-    return bare(url);
+    if (bold) return [["b", {}, ...parseInline(bold, highlightPattern)]];
+    if (italic) return [["em", {}, ...parseInline(italic, highlightPattern)]];
+    if (deleted) return [["s", {}, ...parseInline(deleted, highlightPattern)]];
+    if (target) return [parseUrl(target) ? link(target, {}, label) : match[0]];
+    return autolink(match[0]);
   });
 }
 
-const ITEM = /^\s{0,8}(?:([-*+])|(\d{1,9})[.)])\s+(.*)$/;
-
-/** Markdown as a list of blocks. */
-export function markdown(text, own) {
-  const blocks = [];
-  const lines = visible(text).split("\n");
+/**
+ * Parses Markdown into block elements.
+ * @param {string} text
+ * @param {RegExp} [highlightPattern]
+ * @returns {Tree[]}
+ */
+export function parseMarkdown(text, highlightPattern) {
+  const lines = escapeControls(text).split("\n");
+  /** @type {Tree[]} */
   const unformatted = [["p", {}, lines.join("\n")]];
   if (lines.length > 4 * MAX_ELEMENTS) return unformatted;
-  for (let n = 0; n < lines.length; n++) {
-    const item = ITEM.exec(lines[n]);
-    const last = blocks.at(-1);
-    if (lines[n].startsWith("```")) {
-      const code = [];
-      while (++n < lines.length && !lines[n].startsWith("```")) code.push(lines[n]);
-      blocks.push(["pre", {}, code.join("\n")]);
-    } else if (item) {
-      const tag = item[1] ? "ul" : "ol";
-      const content = ["li", {}, ...inline(item[3], own)];
-      if (last?.[0] === tag) last.push(content);
-      else blocks.push([tag, item[2] ? { start: item[2] } : {}, content]);
-    } else if (/^#{1,6}\s/.test(lines[n])) {
-      blocks.push(["p", { class: "title" }, ...inline(lines[n].replace(/^#+\s+/, ""), own)]);
-    } else if (/^>\s?/.test(lines[n])) {
-      const quoted = inline(lines[n].replace(/^>\s?/, ""), own);
-      if (last?.[0] === "blockquote") last.push("\n", ...quoted);
-      else blocks.push(["blockquote", {}, ...quoted]);
-    } else if (!lines[n].trim()) {
+
+  /** @param {string} content */
+  const inline = (content) => parseInline(content, highlightPattern);
+  /** @type {(Tree | null)[]} A blank line adds `null`, which ends the previous block. */
+  const blocks = [];
+  for (let line = lines.shift(); line !== undefined; line = lines.shift()) {
+    const listItem = LIST_ITEM.exec(line)?.groups;
+    const previous = blocks.at(-1);
+    if (line.startsWith("```")) {
+      const fence = lines.findIndex((next) => next.startsWith("```"));
+      blocks.push(["pre", {}, lines.splice(0, fence < 0 ? lines.length : fence).join("\n")]);
+      lines.shift();
+    } else if (listItem) {
+      const { number, content = "" } = listItem;
+      const tag = number ? "ol" : "ul";
+      /** @type {Tree} */
+      const item = ["li", {}, ...inline(content)];
+      if (previous?.[0] === tag) previous.push(item);
+      else blocks.push([tag, number ? { start: number } : {}, item]);
+    } else if (/^#{1,6}\s/.test(line)) {
+      blocks.push(["p", { class: "title" }, ...inline(line.replace(/^#+\s+/, ""))]);
+    } else if (line.startsWith(">")) {
+      const quote = inline(line.replace(/^>\s?/, ""));
+      if (previous?.[0] === "blockquote") previous.push("\n", ...quote);
+      else blocks.push(["blockquote", {}, ...quote]);
+    } else if (!line.trim()) {
       blocks.push(null);
-    } else if (last?.[0] === "p" && !last[1].class) {
-      last.push("\n", ...inline(lines[n], own));
+    } else if (previous?.[0] === "p" && !previous[1].class) {
+      previous.push("\n", ...inline(line));
     } else {
-      blocks.push(["p", {}, ...inline(lines[n], own)]);
+      blocks.push(["p", {}, ...inline(line)]);
     }
   }
-  return countElements(blocks) > MAX_ELEMENTS ? unformatted : blocks.filter(Boolean);
+  if (countElements(blocks) > MAX_ELEMENTS) return unformatted;
+  return blocks.filter((block) => block !== null);
 }
 
-/** Whether a text means something else as Markdown than as plain text. */
-export function isMarkdown(text) {
-  const differs = (node) => Array.isArray(node) && (!["p", "a"].includes(node[0]) || node.slice(2).some(differs));
-  return markdown(text).some(differs) || /\]\(https?:/.test(text);
-}
+/**
+ * @param {Child} node
+ * @returns {boolean}
+ */
+const isFormatted = (node) =>
+  Array.isArray(node) && (!["p", "a"].includes(node[0]) || childrenOf(node).some(isFormatted));
+
+/**
+ * Whether `text` renders differently as Markdown than as plain text.
+ * @param {string} text
+ */
+export const containsMarkdown = (text) =>
+  parseMarkdown(text).some(isFormatted) || /\]\(https?:/.test(text);

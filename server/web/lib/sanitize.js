@@ -1,31 +1,88 @@
-// The trust boundary for message content. The hub forwards payloads and headers unchecked; `sanitize` turns them into bounded
-// values of known types before they enter the state. Invalid headers are dropped. No other module parses a header.
+// The trust boundary for message content.
+//
+// The hub forwards payloads and headers unchecked. `sanitize` converts them to bounded values of
+// known types before they enter the store, and drops invalid headers.
 
-import { bytes, line, truncate } from "./text.js";
+import { formatBytes } from "./format.js";
+import { singleLine, truncate } from "./text.js";
 
-/** Characters of a payload that are retained: twice the longest text that HTTP accepts. */
-export const MAX_TEXT = 64 << 10;
-const MAX_DEPTH = 32; // the hub's own limit for JSON
-const MAX_TITLE = 1024; // as over HTTP
+/**
+ * @typedef {object} MessageHeaders
+ * @property {string} title
+ * @property {number} priority From 1 (lowest) to 5 (highest).
+ * @property {string} tags Comma-separated.
+ * @property {URL | null} click The link target of the title.
+ * @property {Attachment | null} attachment
+ * @property {Action[]} actions
+ * @property {boolean} isMarkdown
+ * @property {string} sequence The ntfy sequence ID. A later message with this ID replaces this one.
+ * @property {boolean} isRemoval Whether the message only removes its predecessor in the sequence.
+ */
+/** @typedef {{ url: URL, name: string, isImage: boolean, size: number | null }} Attachment */
+/** @typedef {{ type: "copy", label: string, value: string }} CopyAction */
+/** @typedef {{ type: "view", label: string, url: URL }} ViewAction */
+/**
+ * @typedef {object} HttpAction
+ * @property {"http"} type
+ * @property {string} label
+ * @property {URL} url
+ * @property {string} method
+ * @property {[name: string, value: string][]} headers
+ * @property {string} body
+ */
+/** @typedef {CopyAction | ViewAction | HttpAction} Action */
+
+// All lengths are in characters.
+
+/** Twice the longest text that the HTTP API accepts. */
+export const MAX_PAYLOAD_LENGTH = 64 * 1024;
+/** Matches the hub's limit for JSON. */
+const MAX_DEPTH = 32;
+/** Matches the HTTP API's limit. */
+const MAX_TITLE_LENGTH = 1024;
 const MAX_TAGS = 20;
-const MAX_LABEL = 64;
-const MAX_FILE_NAME = 255;
-const MAX_SEQUENCE = 256;
-const MAX_URL = 4096;
-const MAX_ACTIONS = 3; // as in ntfy
-/** Characters of an action as JSON. The confirmation dialog shows all of them. */
-const MAX_ACTION = 8192;
+const MAX_LABEL_LENGTH = 64;
+const MAX_FILE_NAME_LENGTH = 255;
+const MAX_SEQUENCE_LENGTH = 256;
+const MAX_URL_LENGTH = 4096;
+/** Matches ntfy's limit. */
+const MAX_ACTIONS = 3;
+/** Applies to an action's JSON, because the confirmation dialog displays the request in full. */
+const MAX_ACTION_LENGTH = 8192;
 
-const PRIORITIES = new Map(Object.entries({ min: 1, low: 2, default: 3, high: 4, max: 5, urgent: 5, 1: 1, 2: 2, 3: 3, 4: 4, 5: 5 }));
+export const Priority = Object.freeze({ MIN: 1, LOW: 2, DEFAULT: 3, HIGH: 4, MAX: 5 });
 
-const isObject = (value) => value !== null && typeof value === "object";
-const string = (value) => (typeof value === "string" ? value : "");
+/** @type {Map<string, number>} */
+const PRIORITY_BY_NAME = new Map([["urgent", Priority.MAX]]);
+for (const [name, priority] of Object.entries(Priority)) {
+  PRIORITY_BY_NAME.set(name.toLowerCase(), priority).set(String(priority), priority);
+}
+
+/**
+ * Whether `value` is a JSON object or array.
+ * @param {unknown} value
+ * @returns {value is Record<string, unknown>}
+ */
+export const isObject = (value) => value !== null && typeof value === "object";
+
+/** @param {unknown} value */
+const stringOrEmpty = (value) => (typeof value === "string" ? value : "");
+
+/**
+ * @param {unknown} value
+ * @returns {boolean}
+ */
 const isTooDeep = (value, levels = MAX_DEPTH) =>
-  isObject(value) && (levels === 0 || Object.values(value).some((child) => isTooDeep(child, levels - 1)));
+  isObject(value) &&
+  (levels === 0 || Object.values(value).some((child) => isTooDeep(child, levels - 1)));
 
-/** Parses a header that contains JSON. Returns null if it is malformed, too long or too deep. */
+/**
+ * Parses a header that contains JSON. Returns `null` if it is malformed, too long or too deep.
+ * @param {string} text
+ * @returns {unknown}
+ */
 function parseJson(text) {
-  if (!string(text) || text.length > MAX_TEXT) return null;
+  if (!text || text.length > MAX_PAYLOAD_LENGTH) return null;
   try {
     const value = JSON.parse(text);
     return isTooDeep(value) ? null : value;
@@ -34,79 +91,127 @@ function parseJson(text) {
   }
 }
 
-/** Parses an HTTP(S) URL relative to the page. Returns null for other schemes, and for user info, which disguises the host. */
-export function parseUrl(text) {
+/**
+ * Parses an HTTP(S) URL relative to the page. Returns `null` for other schemes, and for URLs with
+ * user info, which can disguise the host.
+ * @param {unknown} value
+ */
+export function parseUrl(value) {
+  const text = stringOrEmpty(value);
   const base = globalThis.location?.href;
-  if (!string(text) || text.length > MAX_URL || !URL.canParse(text, base)) return null;
+  if (!text || text.length > MAX_URL_LENGTH || !URL.canParse(text, base)) return null;
   const url = new URL(text, base);
   return /^https?:$/.test(url.protocol) && !url.username && !url.password ? url : null;
 }
 
-/** The path of an uploaded file, or null. It is the only URL that is loaded without a click, and it never has a query. */
-export const uploadPath = (url) => (/^\/file\/[a-z\d]+\.[a-z\d]+$/i.test(url.pathname) ? url.pathname : null);
+/**
+ * Returns the path of `url` if it refers to an uploaded file, and `null` otherwise. Only these
+ * paths are loaded without a click.
+ * @param {Readonly<URL>} url
+ */
+export const uploadPath = ({ pathname }) =>
+  /^\/file\/[a-z\d]+\.[a-z\d]+$/i.test(pathname) ? pathname : null;
 
-/** Whether an `http` action may request `url`: anything on the hub at `origin` except its commands. */
-export function isActionTarget(url, origin) {
+/**
+ * Whether an `http` action may request `url`, which must be on the hub and outside its command API.
+ * @param {Readonly<URL>} url
+ * @param {string} hubOrigin
+ */
+export function isAllowedActionUrl(url, hubOrigin) {
   try {
-    // The hub's router decodes segments and skips empty ones; a proxy may also resolve encoded dot segments.
+    // The hub's router decodes segments and skips empty ones. A proxy may also resolve encoded dot
+    // segments.
     const segments = decodeURIComponent(url.pathname).split("/").filter(Boolean);
-    return url.origin === origin && segments[0] !== "v1" && !segments.some((segment) => /^\.\.?$/.test(segment));
+    const hasDotSegment = segments.some((segment) => /^\.\.?$/.test(segment));
+    return url.origin === hubOrigin && segments[0] !== "v1" && !hasDotSegment;
   } catch {
     return false;
   }
 }
 
+/**
+ * @param {unknown} file
+ * @returns {Attachment | null}
+ */
 function parseAttachment(file) {
-  const url = parseUrl(file?.url);
+  if (!isObject(file)) return null;
+  const url = parseUrl(file.url);
   if (!url) return null;
-  const [name, type] = [line(string(file.name), MAX_FILE_NAME) || "file", string(file.type)];
+
+  const name = singleLine(stringOrEmpty(file.name), MAX_FILE_NAME_LENGTH) || "file";
+  const type = stringOrEmpty(file.type);
   const isImage = type ? type.startsWith("image/") : /\.(png|jpe?g|gif|webp|avif)$/i.test(name);
-  return { url, name, isImage, size: Number.isSafeInteger(file.size) && file.size > 0 ? file.size : null };
+  const size = Number.isSafeInteger(file.size) ? Number(file.size) : 0;
+  return { url, name, isImage, size: size > 0 ? size : null };
 }
 
+/**
+ * @param {unknown} action
+ * @returns {Action | null}
+ */
 function parseAction(action) {
-  if (!isObject(action) || JSON.stringify(action).length > MAX_ACTION) return null;
-  const type = string(action.action);
-  const label = line(string(action.label), MAX_LABEL).trim() || type;
-  if (type === "copy") return { type, label, value: string(action.value) };
+  if (!isObject(action) || JSON.stringify(action).length > MAX_ACTION_LENGTH) return null;
+  const type = stringOrEmpty(action.action);
+  const label = singleLine(stringOrEmpty(action.label), MAX_LABEL_LENGTH).trim() || type;
+  if (type === "copy") return { type, label, value: stringOrEmpty(action.value) };
 
   const url = parseUrl(action.url);
   if (url && type === "view") return { type, label, url };
 
-  const method = string(action.method).toUpperCase() || "POST";
+  const method = stringOrEmpty(action.method).toUpperCase() || "POST";
   if (!url || type !== "http" || !/^(GET|POST|PUT|PATCH|DELETE)$/.test(method)) return null;
-  const headers = Object.entries(isObject(action.headers) ? action.headers : {}).filter(([, value]) => string(value));
-  return { type, label, url, method, headers, body: string(action.body) };
+  /** @type {HttpAction["headers"]} */
+  const headers = [];
+  for (const [name, value] of Object.entries(isObject(action.headers) ? action.headers : {})) {
+    if (value && typeof value === "string") headers.push([name, value]);
+  }
+  return { type, label, url, method, headers, body: stringOrEmpty(action.body) };
 }
 
-/** Bounds a payload. JSON that is too long becomes truncated text. */
+/**
+ * Bounds the size and depth of a payload. Oversized JSON becomes truncated text.
+ * @param {unknown} data
+ * @returns {unknown}
+ */
 export function sanitizePayload(data = "") {
-  if (isTooDeep(data)) return "(JSON that is nested too deeply to display)";
+  if (isTooDeep(data)) return "(JSON nested too deeply to display)";
   const text = typeof data === "string" ? data : JSON.stringify(data);
-  return text.length > MAX_TEXT ? truncate(text, MAX_TEXT, "… (truncated)") : data;
+  if (text.length <= MAX_PAYLOAD_LENGTH) return data;
+  return truncate(text, MAX_PAYLOAD_LENGTH, "… (truncated)");
 }
 
-/** Returns the text that replaces a binary payload. */
-function summarize(base64) {
+/** @param {string} base64 */
+function describeBinary(base64) {
   const padding = base64.endsWith("==") ? 2 : Number(base64.endsWith("="));
-  return `(binary, ${bytes(Math.floor(((base64.length - padding) * 3) / 4))})`;
+  return `(binary, ${formatBytes(Math.floor(((base64.length - padding) * 3) / 4))})`;
 }
 
-/** Returns a message's bounded payload and parsed headers. Every header is present in the result. Never throws. */
+/**
+ * Returns a message's bounded payload and parsed headers, with defaults. Never throws.
+ * @param {{ data?: unknown, headers?: Readonly<Record<string, unknown>> }} message
+ * @returns {{ data: unknown, headers: MessageHeaders }}
+ */
 export function sanitize({ data, headers }) {
-  const header = (name) => string(headers?.[name]);
+  /** @param {string} name */
+  const header = (name) => stringOrEmpty(headers?.[name]);
+  const base64 = header("encoding") === "base64" ? stringOrEmpty(data) : "";
   const actions = parseJson(header("actions"));
   return {
-    data: header("encoding") === "base64" && string(data) ? summarize(data) : sanitizePayload(data),
+    data: base64 ? describeBinary(base64) : sanitizePayload(data),
     headers: {
-      title: line(header("title"), MAX_TITLE),
-      priority: PRIORITIES.get(header("priority").toLowerCase()) ?? 3,
-      tags: header("tags").split(",", MAX_TAGS).map((tag) => line(tag, MAX_LABEL)).join(","),
+      title: singleLine(header("title"), MAX_TITLE_LENGTH),
+      priority: PRIORITY_BY_NAME.get(header("priority").toLowerCase()) ?? Priority.DEFAULT,
+      tags: header("tags")
+        .split(",", MAX_TAGS)
+        .map((tag) => singleLine(tag, MAX_LABEL_LENGTH))
+        .join(","),
       click: parseUrl(header("click")),
       attachment: parseAttachment(parseJson(header("attachment"))),
-      actions: Array.isArray(actions) ? actions.slice(0, MAX_ACTIONS).map(parseAction).filter(Boolean) : [],
+      actions: Array.isArray(actions)
+        ? actions.slice(0, MAX_ACTIONS).flatMap((action) => parseAction(action) ?? [])
+        : [],
       isMarkdown: header("content-type").startsWith("text/markdown"),
-      sequence: header("sequence").length <= MAX_SEQUENCE ? header("sequence") : "",
+      sequence: header("sequence").length <= MAX_SEQUENCE_LENGTH ? header("sequence") : "",
       isRemoval: Boolean(header("event")),
     },
   };

@@ -1,46 +1,88 @@
-// A list of choices that belongs to an input: the arrows choose, while the focus stays where one types. The composer's
-// completions and the switcher are both this.
+// A list of options that is controlled from a text input, which retains the focus.
 
-import { el, fill } from "../lib/dom.js";
+/** @import { Child } from "../lib/dom.js" */
 
-export class Choices {
-  /** `take` gets the option that was chosen. */
-  constructor(input, list, take) {
-    Object.assign(this, { input, list, take, options: [], at: 0 });
+import { el, setChildren } from "../lib/dom.js";
+
+/** @template {{ label: Child, hint?: string }} Option */
+export class Listbox {
+  /** @type {readonly Option[]} */
+  options = [];
+
+  #input;
+  #list;
+  #onSelect;
+  #activeIndex = 0;
+
+  /**
+   * @param {HTMLElement} input
+   * @param {HTMLElement} list
+   * @param {(option: Option) => void} onSelect
+   */
+  constructor(input, list, onSelect) {
+    this.#input = input;
+    this.#list = list;
+    this.#onSelect = onSelect;
+    // Prevents a click from moving the focus out of the input.
+    list.onmousedown = (event) => event.preventDefault();
   }
 
   get isOpen() {
     return this.options.length > 0;
   }
 
-  /** Options have a `label`, and may have a `hint`. The first one is chosen. */
-  show(options, at = 0) {
+  /**
+   * Replaces the options and activates the first one.
+   * @param {readonly Option[]} options
+   */
+  show(options) {
     this.options = options;
-    this.list.hidden = !options.length;
-    const stay = (event) => event.preventDefault(); // the focus stays in the input
-    fill(this.list, options.map((option, n) =>
-      el("li", { role: "option", id: `${this.list.id}-${n}`, onmousedown: stay, onclick: () => this.take(option) },
-        ["span", {}, ...[option.label].flat(1)], option.hint && ["small", {}, option.hint])));
-    this.move(at - this.at);
+    this.#list.hidden = !options.length;
+    const rows = options.map((option, index) =>
+      el(
+        "li",
+        { role: "option", id: `${this.#list.id}-${index}`, onclick: () => this.#onSelect(option) },
+        el("span", {}, option.label),
+        option.hint && el("small", {}, option.hint),
+      ),
+    );
+    setChildren(this.#list, rows);
+    this.#activate(0);
   }
 
-  move(by) {
-    if (!this.isOpen) return this.input.removeAttribute("aria-activedescendant");
-    this.at = (this.at + by + this.options.length) % this.options.length;
-    [...this.list.children].forEach((row, n) => row.setAttribute("aria-selected", String(n === this.at)));
-    const row = this.list.children[this.at];
-    row.scrollIntoView({ block: "nearest" });
-    this.input.setAttribute("aria-activedescendant", row.id);
+  hide() {
+    this.show([]);
   }
 
-  /** Whether a key was for the list. */
-  key(event) {
-    if (!this.isOpen) return false;
-    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
-    if (step) this.move(step);
-    else if (event.key === "Enter" || event.key === "Tab") this.take(this.options[this.at]);
+  /**
+   * Handles the arrow keys, Enter and Tab. Returns whether the key was consumed.
+   * @param {KeyboardEvent} event
+   */
+  handleKey(event) {
+    const active = this.options[this.#activeIndex];
+    if (!active) return false;
+
+    const { length } = this.options;
+    if (event.key === "ArrowUp") this.#activate((this.#activeIndex + length - 1) % length);
+    else if (event.key === "ArrowDown") this.#activate((this.#activeIndex + 1) % length);
+    else if (event.key === "Enter" || event.key === "Tab") this.#onSelect(active);
     else return false;
     event.preventDefault();
     return true;
+  }
+
+  /** @param {number} index */
+  #activate(index) {
+    this.#activeIndex = index;
+    const rows = [...this.#list.children];
+    const active = rows[index];
+    for (const row of rows) row.setAttribute("aria-selected", String(row === active));
+
+    if (active) {
+      active.scrollIntoView({ block: "nearest" });
+      this.#input.setAttribute("aria-activedescendant", active.id);
+    } else {
+      this.#input.removeAttribute("aria-activedescendant");
+    }
   }
 }

@@ -1,89 +1,80 @@
-// Logging in and out. A password is never kept: it is exchanged for a token, which ends with the tab unless the reader wants
-// to stay logged in.
+// The login form, which accepts an account name and password, or a token.
 
-import { $ } from "../lib/dom.js";
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { Composer } from "./composer/composer.js" */
 
-export class Door {
-  constructor(app) {
-    this.app = app;
-    this.room = $(".door");
-    this.form = $("form", this.room);
-    $("h1", this.form).textContent = location.hostname;
-    this.form.onsubmit = (event) => {
-      event.preventDefault();
-      const { name, password, token, stay } = this.form.elements;
-      app.saved.stay = stay.checked;
-      this.login(token.hidden ? { name: name.value.trim(), password: password.value } : { token: token.value.trim() });
-    };
-    $("#other").onclick = () => this.use($("#token").hidden);
-    $("#back-out").onclick = () => this.close();
+import { $, onSubmit, query } from "../lib/dom.js";
+
+export class LoginForm {
+  #state;
+  #composer;
+  #page = $(".login");
+  #form = query(".login form", HTMLFormElement);
+  #name = query("#name", HTMLInputElement);
+  #password = query("#password", HTMLInputElement);
+  #token = query("#token", HTMLInputElement);
+  #usesToken = false;
+
+  /**
+   * @param {ViewContext} context
+   * @param {Composer} composer
+   */
+  constructor({ state, actions, on }, composer) {
+    this.#state = state;
+    this.#composer = composer;
+    $(".login h1").textContent = location.hostname;
+    $("#login-method").onclick = () => this.#setMethod(!this.#usesToken);
+    $("#login-cancel").onclick = () => this.#close();
+    on("showLogin", (error) => this.#open(error));
+    on("hideLogin", () => this.#close());
+
+    onSubmit(this.#form, () => {
+      const stayLoggedIn = query("#stay-logged-in", HTMLInputElement).checked;
+      actions.session.setPreferences({ stayLoggedIn });
+      actions.session.logIn(
+        this.#usesToken
+          ? { token: this.#token.value.trim() }
+          : { name: this.#name.value.trim(), password: this.#password.value },
+      );
+    });
   }
 
   get isOpen() {
-    return !this.room.hidden;
+    return !this.#page.hidden;
   }
 
-  use(isToken) {
-    const { name, password, token } = this.form.elements;
-    for (const field of [name, password, token]) {
-      const isUsed = (field === token) === isToken;
-      field.hidden = field.labels[0].hidden = !isUsed;
-      field.required = isUsed;
-    }
-    $("#other").textContent = isToken ? "With a password" : "With a token";
-    (isToken ? token : name.value ? password : name).focus();
-  }
-
-  open(error = "") {
+  /** @param {string} error */
+  #open(error) {
     $(".app").hidden = true;
-    this.room.hidden = false;
-    $(".wrong", this.form).textContent = error;
-    $("#back-out").hidden = !this.app.hub.online; // somebody who may be here without a login
-    this.form.elements.name.value ||= this.app.saved.account ?? "";
-    this.use(!this.form.elements.token.hidden);
+    this.#page.hidden = false;
+    $(".login .error").textContent = error;
+    // Being online means that the hub also permits anonymous access.
+    $("#login-cancel").hidden = !this.#state.connection.isOnline;
+    this.#name.value ||= this.#state.preferences.lastAccount;
+    this.#setMethod(this.#usesToken);
   }
 
-  close() {
+  #close() {
     const wasOpen = this.isOpen;
-    this.room.hidden = true;
+    this.#page.hidden = true;
     $(".app").hidden = false;
-    this.form.reset();
-    if (wasOpen) this.app.composer.focus();
+    this.#form.reset();
+    if (wasOpen) this.#composer.focus();
   }
 
-  /** Starts a new connection with this login. */
-  login(login) {
-    const { app } = this;
-    app.login = login;
-    app.saved.name = undefined;
-    if (login.token) this.remember(login.token);
-    app.hub.connect();
-  }
+  /** @param {boolean} usesToken */
+  #setMethod(usesToken) {
+    this.#usesToken = usesToken;
+    for (const field of [this.#name, this.#password, this.#token]) {
+      const isActive = (field === this.#token) === usesToken;
+      field.hidden = !isActive;
+      field.required = isActive;
+      $(`label[for="${field.id}"]`).hidden = !isActive;
+    }
+    $("#login-method").textContent = usesToken ? "Use a password" : "Use a token";
 
-  remember(token) {
-    const { saved } = this.app;
-    saved.token = saved.stay ? token : undefined;
-    if (token && !saved.stay) sessionStorage.token = token;
-    else sessionStorage.removeItem("token");
-  }
-
-  /** Exchanges the password for a token. */
-  async keep(command, account) {
-    const { saved } = this.app;
-    saved.account = account;
-    const { token } = await command("token", { action: "create", of: account, label: "web page", expires: saved.stay ? "90d" : "1d" });
-    this.app.login = { token };
-    this.remember(token);
-  }
-
-  /** Ends the token, and forgets everything that this browser knows of the account. */
-  async leave() {
-    const { app } = this;
-    await app.hub.request("token", { action: "delete", of: app.login.token }).catch(() => {});
-    app.hub.stop();
-    app.isLoggedOut = true;
-    localStorage.removeItem("hubbub");
-    sessionStorage.clear();
-    location.assign("/");
+    if (usesToken) this.#token.focus();
+    else if (this.#name.value) this.#password.focus();
+    else this.#name.focus();
   }
 }

@@ -1,69 +1,79 @@
-// The search in one conversation. It looks through all messages that the hub still has, and shows those with the text in
-// their places in time; each leads back to where it was said.
+// The search bar of a conversation. The message list displays the results.
 
-import { $ } from "../lib/dom.js";
-import { count, line } from "../lib/text.js";
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { Composer } from "./composer/composer.js" */
 
-export class Search {
-  constructor(app) {
-    this.app = app;
-    this.box = $("search");
-    this.field = $("input", this.box);
-    this.field.oninput = () => this.find();
-    this.field.onkeydown = (event) => this.key(event);
-    $("#find").onclick = () => (this.isOpen ? this.close() : this.open());
-    $("#find").title = "Search (Ctrl F)";
+import { $, $$, query } from "../lib/dom.js";
+import { pluralize } from "../lib/format.js";
+
+export class SearchBar {
+  #state;
+  #actions;
+  #bar = $("search");
+  #input = query("search input", HTMLInputElement);
+
+  /**
+   * @param {ViewContext} context
+   * @param {Composer} composer
+   */
+  constructor({ state, actions, on }, composer) {
+    this.#state = state;
+    this.#actions = actions;
+    $("#toggle-search").onclick = () => (this.isOpen ? this.close() : this.open());
+    on("showSearch", (text) => this.open(text));
+    on("switchConversation", () => this.close());
+
+    this.#input.oninput = () => this.#search();
+    this.#input.onkeydown = (event) => {
+      if (event.key === "Escape") {
+        event.preventDefault();
+        this.close();
+        composer.focus();
+      } else if (event.key === "Enter" || event.key === "ArrowUp") {
+        event.preventDefault();
+        $$(".message-list .message").at(-1)?.focus();
+      }
+    };
   }
 
   get isOpen() {
-    return !this.box.hidden;
+    return !this.#bar.hidden;
   }
 
-  async open(text = this.field.value) {
-    const { app } = this;
-    if (app.page) return;
-    $("#talk").classList.remove("peek");
-    this.show(true);
-    this.field.value = text;
-    this.field.select();
-    this.field.focus();
-    this.find();
-    while (this.isOpen && (await app.older(app.talk))) this.find();
-    if (this.isOpen) this.find();
+  /** Opens the bar and loads the whole history, updating the results as it arrives. */
+  async open(text = this.#input.value) {
+    if (this.#state.page === "dashboard") return;
+    $("#conversation").classList.remove("members-overlay");
+    this.#setOpen(true);
+    this.#input.value = text;
+    this.#input.select();
+    this.#input.focus();
+
+    this.#search();
+    let hasMore = true;
+    while (hasMore && this.isOpen) {
+      hasMore = await this.#actions.subscriptions.loadOlder();
+      if (this.isOpen) this.#search();
+    }
   }
 
   close() {
     if (!this.isOpen) return;
-    this.show(false);
-    this.app.found = null;
-    this.app.refresh();
+    this.#setOpen(false);
+    this.#actions.navigation.search("");
   }
 
-  show(isOpen) {
-    this.box.hidden = !isOpen;
-    $("#talk p.topic").hidden = isOpen;
-    $("#find").setAttribute("aria-pressed", String(isOpen));
+  /** @param {boolean} isOpen */
+  #setOpen(isOpen) {
+    this.#bar.hidden = !isOpen;
+    $("#topic").hidden = isOpen;
+    $("#toggle-search").setAttribute("aria-pressed", String(isOpen));
   }
 
-  find() {
-    const { app } = this;
-    const text = this.field.value.trim();
-    const wanted = text.toLowerCase();
-    const words = ({ from, data, headers }) => `${from} ${headers.title} ${headers.tags} ${line(data)}`;
-    const has = (item) => item.from && words(item).toLowerCase().includes(wanted);
-    const items = text ? app.talk.items.filter(has) : [];
-    app.found = text ? { items, text } : null;
-    $("output", this.box).textContent = text ? (items.length ? count(items.length, "message") : "Nothing found") : "";
-    app.refresh();
-  }
-
-  key(event) {
-    if (event.key === "Escape") {
-      this.close();
-      this.app.composer.focus();
-    } else if (event.key === "Enter" || event.key === "ArrowUp") {
-      $(".log li:last-child")?.focus();
-    } else return;
-    event.preventDefault();
+  #search() {
+    this.#actions.navigation.search(this.#input.value.trim());
+    const results = this.#state.search?.items;
+    const summary = results?.length ? pluralize(results.length, "result") : "No results";
+    $("search output").textContent = results ? summary : "";
   }
 }

@@ -1,139 +1,195 @@
-// What concerns the reader and this device: the name, the login, notifications and colours. It also shows the keys, and it
-// sends the browser's notifications.
+// The settings dialog, with panels for general settings, the password and keyboard shortcuts.
 
-import { $, dialog, el, fill } from "../lib/dom.js";
-import { signs } from "../lib/emoji.js";
-import { help } from "./shortcuts.js";
-import { title } from "../core/conversations.js";
-import { line } from "../lib/text.js";
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { SettingsPanel } from "../core/store.js" */
+/** @import { Composer } from "./composer/composer.js" */
 
-export class Settings {
-  constructor(app) {
-    this.app = app;
-    this.dialog = dialog($("#settings"));
+import { isAnonymous } from "../core/names.js";
+import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } from "../lib/dom.js";
+import { errorMessage } from "../lib/format.js";
+import { renderShortcutHelp } from "./shortcuts.js";
+
+const THEMES = [
+  { value: "", label: "System" },
+  { value: "light", label: "Light" },
+  { value: "dark", label: "Dark" },
+];
+
+export class SettingsDialog {
+  #state;
+  #session;
+  #composer;
+  #dialog = query("#settings", HTMLDialogElement);
+
+  /**
+   * @param {ViewContext} context
+   * @param {Composer} composer
+   */
+  constructor({ state, actions, on }, composer) {
+    this.#state = state;
+    this.#session = actions.session;
+    this.#composer = composer;
+    closeOnBackdropClick(this.#dialog);
+    on("showSettings", (panel) => this.open(panel));
+    this.#applyTheme();
   }
 
-  get saved() {
-    return this.app.saved;
+  /** @param {SettingsPanel} panel */
+  open(panel = "general") {
+    if (panel === "shortcuts") this.#show("Keyboard shortcuts", renderShortcutHelp());
+    else if (panel === "password") this.#show("Password", this.#renderPasswordForm());
+    else this.#show("Settings", this.#renderGeneralForm());
+    if (!this.#dialog.open) this.#dialog.showModal();
   }
 
-  apply() {
-    const { theme } = this.saved;
+  /**
+   * @param {string} title
+   * @param {HTMLElement} content
+   */
+  #show(title, content) {
+    setChildren(this.#dialog, [el("h2", {}, title), content]);
+  }
+
+  #applyTheme() {
+    const { theme } = this.#state.preferences;
     if (theme) document.documentElement.dataset.theme = theme;
     else delete document.documentElement.dataset.theme;
   }
 
-  open(part) {
-    const parts = { keys: () => [el("h2", {}, "Keys"), help()], password: () => this.password() };
-    fill(this.dialog, (parts[part] ?? (() => this.form()))());
-    if (!this.dialog.open) this.dialog.showModal();
+  #renderGeneralForm() {
+    const { name } = this.#state.user;
+    const error = el("p", { class: "error", role: "alert" });
+    const nameInput = el("input", {
+      class: "field",
+      id: "own-name",
+      value: isAnonymous(name) ? "" : name,
+      placeholder: name,
+      maxlength: 32,
+      autofocus: true,
+      autocapitalize: "none",
+      autocomplete: "nickname",
+      spellcheck: "false",
+    });
+    const form = el(
+      "form",
+      { class: "form-grid" },
+      el("label", { for: "own-name" }, "Name"),
+      el("div", { class: "row" }, nameInput, el("button", { class: "button" }, "Save")),
+      error,
+      el("label", { for: "theme" }, "Theme"),
+      this.#renderThemeSelect(),
+      ...("Notification" in window ? this.#renderNotifyOption(error) : []),
+      el("span", {}, "Account"),
+      this.#renderAccountRow(),
+      el("span"),
+      el(
+        "div",
+        { class: "row" },
+        el("a", { href: "/?hub", onclick: () => this.#dialog.close() }, "Dashboard"),
+        linkButton("Keyboard shortcuts", () => this.open("shortcuts")),
+      ),
+    );
+
+    onSubmit(form, async () => {
+      try {
+        await this.#session.rename(nameInput.value.trim());
+        this.#dialog.close();
+        this.#composer.focus();
+      } catch (cause) {
+        error.textContent = errorMessage(cause);
+      }
+    });
+    return form;
   }
 
-  form() {
-    const { app, saved } = this;
-    const { me } = app.state;
-    const error = el("p", { class: "wrong", role: "alert" });
-    const rename = async (event) => {
-      event.preventDefault();
-      try {
-        app.named((await app.hub.request("name", { name: event.target.name.value.trim() })).name);
-        this.dialog.close();
-        app.composer.focus();
-      } catch ({ message }) {
-        error.textContent = message;
+  #renderThemeSelect() {
+    const { theme } = this.#state.preferences;
+    const options = THEMES.map(({ value, label }) =>
+      el("option", { value, selected: value === theme }, label),
+    );
+    const select = el("select", { class: "field", id: "theme" }, ...options);
+    select.onchange = () => {
+      this.#session.setPreferences({ theme: select.value });
+      this.#applyTheme();
+    };
+    return select;
+  }
+
+  /** @param {HTMLElement} error */
+  #renderNotifyOption(error) {
+    const checkbox = el("input", {
+      type: "checkbox",
+      id: "notify",
+      checked: this.#state.preferences.notify,
+    });
+    checkbox.onchange = async () => {
+      const notify = checkbox.checked && (await Notification.requestPermission()) === "granted";
+      this.#session.setPreferences({ notify });
+      checkbox.checked = notify;
+      if (!notify && Notification.permission === "denied") {
+        error.textContent = "The browser blocks notifications from this site.";
       }
     };
-    const choose = (name, value) => {
-      saved[name] = value;
-      this.apply();
-      app.keep();
-    };
-    const ask = async ({ target }) => {
-      choose("notify", target.checked && (await Notification.requestPermission()) === "granted");
-      target.checked = saved.notify;
-      if (!saved.notify && Notification.permission === "denied") error.textContent = "This browser does not allow notifications from here";
-    };
-    const theme = [["", "As the system"], ["light", "Light"], ["dark", "Dark"]]
-      .map(([value, label]) => ["option", { value, selected: (saved.theme ?? "") === value }, label]);
-    const away = (run) => () => {
-      this.dialog.close();
-      run();
-    };
     return [
-      el("h2", {}, "Settings"),
-      el("form", { class: "fields", onsubmit: rename },
-        ["label", { for: "own-name" }, "Name"],
-        ["div", { class: "row" },
-          ["input", {
-            class: "field", id: "own-name", name: "name", value: /^anon-/.test(me.name) ? "" : me.name, placeholder: me.name,
-            maxlength: 32, autofocus: true, autocapitalize: "none", autocomplete: "nickname", spellcheck: "false",
-          }],
-          ["button", { class: "button" }, "Take"]],
-        error,
-        ["label", { for: "theme" }, "Colours"],
-        ["select", { class: "field", id: "theme", onchange: ({ target }) => choose("theme", target.value) }, ...theme],
-        "Notification" in window && ["label", { for: "notify" }, "Notify"],
-        "Notification" in window && ["label", { class: "row" },
-          ["input", { type: "checkbox", id: "notify", checked: Boolean(saved.notify), onchange: ask }],
-          "when I am named or written to, and of high priority"],
-        ["span", {}, "Account"],
-        ["div", { class: "row" }, me.account ?? "none",
-          me.account && ["button", { type: "button", class: "quiet", onclick: () => this.open("password") }, "Change password"],
-          me.account || app.login.token ? ["button", { type: "button", class: "quiet", onclick: away(() => app.door.leave()) }, "Log out"]
-            : ["button", { type: "button", class: "quiet", onclick: away(() => app.door.open()) }, "Log in"]],
-        ["span", {}, ""],
-        ["div", { class: "row" }, ["a", { href: "/?hub", onclick: away(() => {}) }, "The hub"],
-          ["button", { type: "button", class: "quiet", onclick: () => this.open("keys") }, "Keys"]]),
+      el("label", { for: "notify" }, "Notifications"),
+      el("label", { class: "row" }, checkbox, "Mentions, direct messages and high priority"),
     ];
   }
 
-  /** The page is logged in with a token, which may not change the password: so the old one logs in first. */
-  password() {
-    const { door, hub, state } = this.app;
-    const said = el("p", { class: "wrong", role: "alert" });
-    const change = async (event) => {
-      event.preventDefault();
-      const { old, next } = event.target.elements;
-      try {
-        await hub.request("login", { name: state.me.account, password: old.value }).catch((error) => {
-          throw error.code === "not-allowed" ? new Error("That is not your current password") : error;
-        });
-        // The change revokes the page's token.
-        const password = next.value;
-        await hub.request("password", { password }).catch((error) => {
-          hub.connect();
-          throw error;
-        });
-        await door.keep((op, args) => hub.request(op, args), state.me.account);
-        fill(this.dialog, [el("h2", {}, "Password"), el("p", { role: "status" }, "Your new password counts from now on.")]);
-      } catch ({ message }) {
-        said.textContent = message;
-      }
-    };
+  #renderAccountRow() {
+    const { user, hasToken } = this.#state;
+    const isLoggedIn = Boolean(user.account) || hasToken;
+    return el(
+      "div",
+      { class: "row" },
+      user.account ?? "None",
+      user.account && linkButton("Change password", () => this.open("password")),
+      linkButton(isLoggedIn ? "Log out" : "Log in", () => {
+        this.#dialog.close();
+        if (isLoggedIn) this.#session.logOut();
+        else this.#session.promptLogin();
+      }),
+    );
+  }
+
+  #renderPasswordForm() {
     const field = { class: "field", type: "password", required: true };
-    return [
-      el("h2", {}, "Password"),
-      el("form", { class: "fields", onsubmit: change },
-        ["input", { hidden: true, autocomplete: "username", value: state.me.account }],
-        ["label", { for: "old" }, "Current"], ["input", { ...field, id: "old", autocomplete: "current-password", autofocus: true }],
-        ["label", { for: "next" }, "New"],
-        ["input", { ...field, id: "next", autocomplete: "new-password", minlength: 8, placeholder: "at least 8 characters" }],
-        said, ["span"], ["div", { class: "row" }, ["button", { class: "button go" }, "Change"]]),
-    ];
-  }
+    const currentInput = el("input", {
+      ...field,
+      id: "current-password",
+      autocomplete: "current-password",
+      autofocus: true,
+    });
+    const newInput = el("input", {
+      ...field,
+      id: "new-password",
+      autocomplete: "new-password",
+      minlength: 8,
+      placeholder: "At least 8 characters",
+    });
+    const error = el("p", { class: "error", role: "alert" });
+    const form = el(
+      "form",
+      { class: "form-grid" },
+      // Identifies the account to password managers.
+      el("input", { hidden: true, autocomplete: "username", value: this.#state.user.account }),
+      el("label", { for: currentInput.id }, "Current password"),
+      currentInput,
+      el("label", { for: newInput.id }, "New password"),
+      newInput,
+      error,
+      el("span"),
+      el("div", { class: "row" }, el("button", { class: "button primary" }, "Change password")),
+    );
 
-  /** Tells of a message outside of the page, if that was asked for. */
-  notify(talk, { from, data, headers }) {
-    if (!this.saved.notify || Notification.permission !== "granted") return;
-    const isPerson = talk.key[0] === "@";
-    const [emoji] = signs(headers.tags);
-    // The sender comes first, so that a title cannot pose as another one.
-    const heading = emoji + [isPerson ? from : `${from} in ${title(talk.key)}`, headers.title].filter(Boolean).join(": ");
-    const note = new Notification(heading, { body: line(data, 300), tag: talk.key, icon: "/static/icon.svg" });
-    note.onclick = () => {
-      focus();
-      this.app.open(talk.key);
-      note.close();
-    };
+    onSubmit(form, async () => {
+      try {
+        await this.#session.changePassword(currentInput.value, newInput.value);
+        this.#show("Password", el("p", { role: "status" }, "Your password has been changed."));
+      } catch (cause) {
+        error.textContent = errorMessage(cause);
+      }
+    });
+    return form;
   }
 }

@@ -1,49 +1,136 @@
-// The keys of the whole page, in one table that also makes the help. Those of the box and the messages are where they work.
+// Global keyboard shortcuts and their help panel.
+
+/** @import { Actions } from "../core/app.js" */
+/** @import { Shell } from "./shell.js" */
 
 import { el } from "../lib/dom.js";
 
-const isMac = /Mac|iPhone|iPad/.test(navigator.platform);
-const [CTRL, ALT] = isMac ? ["Cmd", "Cmd Option"] : ["Ctrl", "Alt"];
+/** @typedef {Pick<Shell, "loginForm" | "memberList" | "search" | "settings" | "switcher">} Views */
+/**
+ * @typedef {object} Shortcut
+ * @property {"ctrl" | "alt" | "none"} modifier
+ * @property {RegExp} code Matches `KeyboardEvent.code`.
+ * @property {string} label
+ * @property {string} description
+ * @property {(views: Views, actions: Actions, code: string) => void} run
+ */
 
-/** Modifiers, the key's code, what it does, and how it is written. */
-const KEYS = [
-  ["ctrl", "KeyK", (app) => app.switcher.open(), `${CTRL} K`, "go to a conversation, person or page"],
-  ["alt", /^Digit([1-9])$/, (app, n) => app.nth(Number(n)), `${ALT} 1…9`, "go to the conversation at that place"],
-  ["alt", "ArrowUp", (app) => app.step(-1), `${ALT} ↑`, "go to the conversation above"],
-  ["alt", "ArrowDown", (app) => app.step(1), `${ALT} ↓`, "go to the conversation below"],
-  ["alt", "KeyA", (app) => app.nextUnread(), `${ALT} A`, "go to the next unread one, mentions first"],
-  ["ctrl", "KeyF", (app) => app.search.open(), `${CTRL} F`, "search here; again: the browser's own search"],
-  ["alt", "KeyM", (app) => app.mute(), `${ALT} M`, "mute, or unmute"],
-  ["alt", "KeyP", (app) => app.showPeople(), `${ALT} P`, "show the people, or hide them"],
-  ["alt", "KeyE", (app) => app.unfold(), `${ALT} E`, "unfold long messages, or fold them"],
-  ["", "F1", (app) => app.settings.open("keys"), "F1", "show the keys"],
+const IS_MAC = /Mac|iPhone|iPad/.test(navigator.platform);
+const CTRL = IS_MAC ? "Cmd" : "Ctrl";
+const ALT = IS_MAC ? "Cmd Option" : "Alt";
+
+/** @type {Shortcut[]} */
+const SHORTCUTS = [
+  {
+    modifier: "ctrl",
+    code: /^KeyK$/,
+    label: `${CTRL} K`,
+    description: "Go to a conversation, user or page",
+    run: ({ switcher }) => switcher.toggle(),
+  },
+  {
+    modifier: "alt",
+    code: /^Digit[1-9]$/,
+    label: `${ALT} 1…9`,
+    description: "Go to a conversation by position",
+    run: (_, { navigation }, code) => navigation.openAt(Number(code.at(-1)) - 1),
+  },
+  {
+    modifier: "alt",
+    code: /^ArrowUp$/,
+    label: `${ALT} ↑`,
+    description: "Previous conversation",
+    run: (_, { navigation }) => navigation.openAdjacent(-1),
+  },
+  {
+    modifier: "alt",
+    code: /^ArrowDown$/,
+    label: `${ALT} ↓`,
+    description: "Next conversation",
+    run: (_, { navigation }) => navigation.openAdjacent(1),
+  },
+  {
+    modifier: "alt",
+    code: /^KeyA$/,
+    label: `${ALT} A`,
+    description: "Next unread conversation, mentions first",
+    run: (_, { navigation }) => navigation.openNextUnread(),
+  },
+  {
+    modifier: "ctrl",
+    code: /^KeyF$/,
+    label: `${CTRL} F`,
+    description: "Search; press twice for the browser's search",
+    run: ({ search }) => search.open(),
+  },
+  {
+    modifier: "alt",
+    code: /^KeyM$/,
+    label: `${ALT} M`,
+    description: "Mute or unmute",
+    run: (_, { navigation }) => navigation.toggleMute(),
+  },
+  {
+    modifier: "alt",
+    code: /^KeyP$/,
+    label: `${ALT} P`,
+    description: "Show or hide members",
+    run: ({ memberList }) => memberList.toggle(),
+  },
+  {
+    modifier: "alt",
+    code: /^KeyE$/,
+    label: `${ALT} E`,
+    description: "Expand or collapse long messages",
+    run: (_, { navigation }) => navigation.toggleExpanded(),
+  },
+  {
+    modifier: "none",
+    code: /^F1$/,
+    label: "F1",
+    description: "Show keyboard shortcuts",
+    run: ({ settings }) => settings.open("shortcuts"),
+  },
 ];
 
-const OTHERS = [
-  ["Enter", "send"],
-  ["Shift Enter", "start another line"],
-  ["Tab", "complete a command or a name"],
-  ["↑", "in the empty box: what was sent before"],
-  ["Esc", "close what is open; from the box, go to the messages"],
-  ["↑ ↓ Enter", "on messages: choose one, then what can be done with it"],
+/** Keys that the composer and the message list handle. They are listed here only for the help. */
+const LOCAL_KEYS = [
+  { label: "Enter", description: "Send" },
+  { label: "Shift Enter", description: "Insert a line break" },
+  { label: "Tab", description: "Complete a command or name" },
+  { label: "↑", description: "Recall earlier input in an empty message box" },
+  { label: "Esc", description: "Close a popup, or focus the message list" },
+  { label: "↑ ↓ Enter", description: "Select a message, then its links and buttons" },
 ];
 
-export function listen(app) {
+/** @param {KeyboardEvent} event */
+function modifierOf({ altKey, ctrlKey, metaKey }) {
+  if (altKey) return (IS_MAC ? metaKey : !ctrlKey) ? "alt" : "none";
+  return (IS_MAC ? metaKey : ctrlKey) ? "ctrl" : "none";
+}
+
+/**
+ * @param {Actions} actions
+ * @param {Views} views
+ */
+export function installShortcuts(actions, views) {
   addEventListener("keydown", (event) => {
-    const isCtrl = isMac ? event.metaKey && !event.altKey : event.ctrlKey && !event.altKey;
-    const isAlt = event.altKey && (isMac ? event.metaKey : !event.ctrlKey);
-    const held = isCtrl ? "ctrl" : isAlt ? "alt" : "";
-    for (const [modifier, code, run] of KEYS) {
-      const found = event.code.match(code);
-      if (held !== modifier || found?.[0] !== event.code || event.shiftKey || app.door.isOpen) continue;
-      if (code === "KeyF" && app.search.isOpen) return;
-      event.preventDefault();
-      return run(app, found[1]);
-    }
+    if (event.shiftKey || views.loginForm.isOpen) return;
+    // A second Ctrl F falls through to the browser.
+    if (event.code === "KeyF" && views.search.isOpen) return;
+
+    const shortcut = SHORTCUTS.find(
+      ({ modifier, code }) => modifier === modifierOf(event) && code.test(event.code),
+    );
+    if (!shortcut) return;
+    event.preventDefault();
+    shortcut.run(views, actions, event.code);
   });
 }
 
-export function help() {
-  const all = [...KEYS.map(([, , , keys, does]) => [keys, does]), ...OTHERS];
-  return el("dl", { class: "keys" }, ...all.map(([keys, does]) => ["div", {}, ["dt", {}, ["kbd", {}, keys]], ["dd", {}, does]]));
+export function renderShortcutHelp() {
+  const rows = [...SHORTCUTS, ...LOCAL_KEYS].map(({ label, description }) =>
+    el("div", {}, el("dt", {}, el("kbd", {}, label)), el("dd", {}, description)),
+  );
+  return el("dl", { class: "shortcuts" }, ...rows);
 }

@@ -1,100 +1,107 @@
-// What surrounds the messages: the list of conversations, the people in one, and the reader's own line.
+// The sidebar: the conversation list, or the dashboard's sections, and the connection status.
 
-import { $, el, icon, morph } from "../lib/dom.js";
-import { SIGNS } from "./messages/message.js";
-import { kind, title } from "../core/conversations.js";
-import { count, line, number, split } from "../lib/text.js";
+/** @import { ReadonlyState, ViewContext } from "../core/app.js" */
+/** @import { Shell } from "./shell.js" */
 
-function entry(app, talk) {
-  const { unread, named, urgent, muted, key, items } = talk;
-  const isHere = talk === app.talk && !app.page;
-  const isMuted = muted || kind(key) === "pattern";
-  const [before, last] = split(title(key));
-  const classes = [isMuted ? "muted" : unread && "unread", !isMuted && named && "named"].filter(Boolean).join(" ");
-  const latest = unread && !isMuted ? items.findLast((item) => item.from) : null;
-  const sign = !isMuted && unread > 0 && SIGNS[urgent];
-  return el("li", {}, ["a", { href: app.href(key), class: classes, "aria-current": isHere && "page" },
-    ["span", {}, before && ["i", {}, before], last],
-    sign && icon(sign[0], sign[1], sign[0]),
-    unread > 0 && ["span", { class: "count" }, number(named && !isMuted ? named : unread), ["span", { class: "vh" }, " unread"]],
-    latest && ["small", {}, `${kind(key) === "person" ? "" : `${latest.from}: `}${(latest.preview ??= line(latest.headers.title || latest.data, 200))}`]]);
-}
+import { sortConversations } from "../core/conversations.js";
+import { kindOf, nameOf, urlOf } from "../core/names.js";
+import { $, classNames, el, icon, morph } from "../lib/dom.js";
+import { formatNumber, formatRounded } from "../lib/format.js";
+import { singleLine, splitLastToken } from "../lib/text.js";
+import { PRIORITY_ICONS } from "./messages/message.js";
 
-/** The list of conversations. */
-export function conversations(app) {
-  const talks = app.state.list();
-  const part = (isPerson) => talks.filter(({ key }) => (kind(key) === "person") === isPerson).map((talk) => entry(app, talk));
-  const people = part(true);
-  return [
-    el("h2", {}, "Channels", ["button", { class: "tool", title: "Join or create a channel", onclick: () => app.switcher.open("") }, icon("plus")]),
-    el("ul", {}, ...part(false)),
-    ...(people.length ? [el("h2", {}, "People"), el("ul", {}, ...people)] : []),
-  ];
-}
+const MAX_PREVIEW_LENGTH = 200;
 
-/** Whether nobody types into a client: it is neither this page, nor the terminal or a line of text by somebody with a name. */
-export function isProgram({ name, client = "", encoding }) {
-  return client !== "hubbub web" && (/^anon-/.test(name) || !(client.startsWith("hubbub ") || encoding === "text"));
-}
+export class Sidebar {
+  #state;
+  #views;
+  /** @type {WeakMap<object, string>} Caches previews, which are expensive for large JSON. */
+  #previews = new WeakMap();
 
-/** Who is in a channel, or who a person is. */
-export function people(app, clients) {
-  const { me, programs } = app.state;
-  const found = new Map();
-  for (const client of clients) {
-    const id = client.server === me.server ? client.name : `${client.name}@${client.server}`;
-    const isOne = isProgram(client);
-    if (isOne) programs.add(client.name);
-    else programs.delete(client.name);
-    if (!found.get(id) || found.get(id).isProgram) found.set(id, { ...client, id, isProgram: isOne });
+  /**
+   * @param {ViewContext} context
+   * @param {Pick<Shell, "dashboard" | "settings" | "switcher">} views
+   */
+  constructor({ state }, views) {
+    this.#state = state;
+    this.#views = views;
+    $(".switcher-button").onclick = () => views.switcher.toggle();
+    $("#open-settings").onclick = () => views.settings.open();
   }
-  const all = [...found.values()].sort((a, b) => a.name.localeCompare(b.name));
-  const row = (client) => el("li", { class: client.welcome ? "off" : client.isProgram ? "bot" : "" },
-    ["a", { href: app.href(`@${client.id}`) }, client.name],
-    (client.welcome || client.server !== me.server) && ["small", {}, client.welcome || `on ${client.server}`]);
-  const part = (list, one, many) => (list.length ? [el("h2", {}, count(list.length, one, many)), el("ul", {}, ...list.slice(0, 500).map(row))] : []);
-  const { key } = app.talk;
-  return [
-    ...part(all.filter((one) => !one.isProgram), "person", "people"),
-    ...part(all.filter((one) => one.isProgram), "program"),
-    el("button", { class: "quiet narrow", onclick: () => app.search.open() }, "Search"),
-    el("button", { class: "quiet narrow", onclick: () => app.mute() }, "Mute, or unmute"),
-    el("button", { class: "quiet", onclick: () => app.leave(app.talk.key) },
-      kind(key) === "person" ? "Close this conversation" : `Leave ${title(key)}`),
-  ];
-}
 
-/** Everything outside the messages that tells the present state. */
-export function surroundings(app) {
-  const { state, hub, talk } = app;
-  const { me } = state;
-  const isPerson = kind(talk.key) === "person";
-  const isAnonymous = !me.name || /^anon-/.test(me.name);
-  morph($(".talks"), app.page ? app.admin.contents() : conversations(app));
-  $("#talk h1").textContent = title(talk.key);
-  $("#talk h1").title = title(talk.key);
-  const silence = isPerson ? "Only the two of you read this" : "Nothing has been said here yet";
-  $("#talk .topic").textContent = line(talk.topic ?? "") || (talk.key && talk.isLoaded && !talk.items.length ? silence : "");
-  $(".me b").textContent = me.name;
-  const where = $(".me span");
-  where.className = hub.online ? "fine" : "lost";
-  const delay = hub.delay === null ? "" : `, ${number(hub.delay < 10 ? hub.delay : Math.round(hub.delay))} ms`;
-  where.textContent = hub.online ? `${me.server}${delay}` : hub.lostAt ? "Offline" : "Connecting";
-  const who = $(".say > .who");
-  who.textContent = me.name;
-  who.hidden = isAnonymous;
-  $("#rename").hidden = !isAnonymous;
-  $("#rename").title = `You are ${me.name}`;
-  $("#folks").setAttribute("aria-pressed", String($(".people").checkVisibility()));
-  $("#mute").setAttribute("aria-pressed", String(Boolean(talk.muted)));
-  $("#mute").title = `${talk.muted ? "Unmute" : "Mute"} (Alt M)`;
-  $("#mute use").setAttribute("href", talk.muted ? "#muted" : "#bell");
-}
+  render() {
+    const { page, user, connection } = this.#state;
+    const navigation =
+      page === "dashboard" ? this.#views.dashboard.renderNavigation() : this.#renderConversations();
+    morph($(".navigation"), navigation);
 
-/** The tab's title tells what is unread. */
-export function heading(app) {
-  const talks = [...app.state.talks.values()].filter((talk) => !talk.muted && kind(talk.key) !== "pattern");
-  const sum = (field) => talks.reduce((all, talk) => all + talk[field], 0);
-  const unread = sum("named") || sum("unread");
-  document.title = `${unread ? `(${number(unread)}) ` : ""}${app.page ? "The hub" : title(app.talk.key)} · Hubbub`;
+    const { isOnline, lostAt, latencyMs } = connection;
+    const latency = latencyMs === null ? "" : `, ${formatRounded(latencyMs)} ms`;
+    const offlineText = lostAt ? "Offline" : "Connecting";
+    const status = $(".session span");
+    status.className = isOnline ? "online" : "offline";
+    status.textContent = isOnline ? `${user.server}${latency}` : offlineText;
+    $(".session b").textContent = user.name;
+  }
+
+  #renderConversations() {
+    const sorted = sortConversations(this.#state.conversations);
+    const channels = sorted.filter(({ key }) => kindOf(key) !== "direct");
+    const direct = sorted.filter(({ key }) => kindOf(key) === "direct");
+    const onclick = () => this.#views.switcher.toggle();
+    const joinButton = el(
+      "button",
+      { class: "icon-button", title: "Join or create a channel", onclick },
+      icon("plus"),
+    );
+
+    /** @param {typeof sorted} conversations */
+    const list = (conversations) =>
+      el("ul", {}, ...conversations.map((entry) => this.#renderEntry(entry)));
+    return [
+      el("h2", {}, "Channels", joinButton),
+      list(channels),
+      ...(direct.length ? [el("h2", {}, "Direct messages"), list(direct)] : []),
+    ];
+  }
+
+  /** @param {ReadonlyState["current"]} conversation */
+  #renderEntry(conversation) {
+    const { key, unreadCount, mentionCount, maxUnreadPriority } = conversation;
+    const isMuted = conversation.isMuted || kindOf(key) === "pattern";
+    const isUnread = !isMuted && unreadCount > 0;
+    const isMentioned = !isMuted && mentionCount > 0;
+    const priority = isUnread && PRIORITY_ICONS.get(maxUnreadPriority);
+    const [prefix, lastToken] = splitLastToken(nameOf(key));
+    const count = formatNumber(isMentioned ? mentionCount : unreadCount);
+
+    const link = el(
+      "a",
+      {
+        href: urlOf(key),
+        class: classNames(isMuted && "muted", isUnread && "unread", isMentioned && "mentioned"),
+        "aria-current": conversation === this.#state.current && "page",
+      },
+      el("span", {}, prefix && el("i", {}, prefix), lastToken),
+      priority && icon(priority.name, priority.label, priority.name),
+      unreadCount > 0 &&
+        el("span", { class: "count" }, count, el("span", { class: "visually-hidden" }, " unread")),
+      isUnread && this.#renderPreview(conversation),
+    );
+    return el("li", {}, link);
+  }
+
+  /**
+   * Renders the newest message on one line. Only narrow screens display it.
+   * @param {ReadonlyState["current"]} conversation
+   */
+  #renderPreview({ key, items }) {
+    const message = items.findLast((item) => item.type === "message");
+    if (!message) return null;
+    const preview =
+      this.#previews.get(message) ??
+      singleLine(message.headers.title || message.data, MAX_PREVIEW_LENGTH);
+    this.#previews.set(message, preview);
+    return el("small", {}, kindOf(key) === "direct" ? preview : `${message.from}: ${preview}`);
+  }
 }

@@ -1,60 +1,123 @@
-// The way to everywhere: a few letters choose a conversation, a channel or person of the hub, or a page. A name that is
-// nowhere yet becomes a new channel.
+// The quick switcher: fuzzy search over conversations, channels, users and pages.
 
-import { Choices } from "./listbox.js";
-import { $, dialog } from "../lib/dom.js";
-import { kind, title } from "../core/conversations.js";
-import { fit, hasNameCharacters } from "../lib/text.js";
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { SettingsDialog } from "./settings.js" */
 
-const MOST = 12;
+import { sortConversations } from "../core/conversations.js";
+import { kindOf, nameOf } from "../core/names.js";
+import { $, closeOnBackdropClick, query } from "../lib/dom.js";
+import { hasOnlyNameCharacters, matchRank, Rank } from "../lib/text.js";
+import { Listbox } from "./listbox.js";
+
+/**
+ * A conversation, which has a `key`, or a page.
+ * @typedef {{ key?: string, label: string, hint: string, open: () => void }} Destination
+ */
+
+const MAX_RESULTS = 12;
 
 export class Switcher {
-  constructor(app) {
-    this.app = app;
-    this.dialog = dialog($("#switcher"));
-    this.field = $("input", this.dialog);
-    this.choices = new Choices(this.field, $("ul", this.dialog), (option) => this.take(option));
-    this.field.oninput = () => this.list();
-    this.field.addEventListener("keydown", (event) => this.choices.key(event));
+  #state;
+  #actions;
+  #settings;
+  #dialog = query("#switcher", HTMLDialogElement);
+  #input = query("#switcher input", HTMLInputElement);
+  /** @type {Listbox<Destination>} */
+  #listbox = new Listbox(this.#input, $("#destinations"), (destination) => {
+    this.#dialog.close();
+    destination.open();
+  });
+
+  /**
+   * @param {ViewContext} context
+   * @param {SettingsDialog} settings
+   */
+  constructor({ state, actions }, settings) {
+    this.#state = state;
+    this.#actions = actions;
+    this.#settings = settings;
+    closeOnBackdropClick(this.#dialog);
+    this.#input.addEventListener("input", () => this.#showMatches());
+    this.#input.addEventListener("keydown", (event) => this.#listbox.handleKey(event));
   }
 
-  async open() {
-    if (this.dialog.open) return this.dialog.close();
-    this.field.value = "";
-    this.dialog.showModal();
-    this.list();
-    await this.app.learn();
-    if (this.dialog.open) this.list();
+  async toggle() {
+    if (this.#dialog.open) {
+      this.#dialog.close();
+      return;
+    }
+
+    this.#input.value = "";
+    this.#dialog.showModal();
+    this.#showMatches();
+    await this.#actions.subscriptions.refreshNames();
+    if (this.#dialog.open) this.#showMatches();
   }
 
-  list() {
-    const { app, field } = this;
-    const typed = field.value.trim().replace(/^#/, "");
-    const here = app.state.list().sort((a, b) => b.named - a.named || Boolean(b.unread) - Boolean(a.unread));
-    const keys = new Set(here.map(({ key }) => key));
-    const option = (key, hint) => ({ key, label: title(key), hint });
-    const options = [
-      ...here.map(({ key, unread }) => option(key, unread ? `${unread} unread` : kind(key) === "person" ? "person" : "")),
-      ...app.known.channels.filter((name) => !keys.has(name)).map((name) => option(name, "channel")),
-      ...app.known.people.filter((name) => !keys.has(`@${name}`) && name !== app.state.me.name).map((name) => option(`@${name}`, "person")),
-      { page: "/?hub", label: "The hub", hint: "servers, clients, accounts" },
-      { page: "settings", label: "Settings", hint: "name, notifications, keys" },
+  #showMatches() {
+    const text = this.#input.value.trim().replace(/^#/, "");
+    const isUserQuery = text.startsWith("@");
+    const name = text.replace(/^@/, "");
+    const destinations = this.#destinations();
+    const matches = destinations
+      .filter(({ key }) => !isUserQuery || key?.startsWith("@"))
+      .map((destination) => ({ destination, rank: matchRank(destination.label, name) }))
+      .filter(({ rank }) => rank !== Rank.NONE)
+      .sort((a, b) => a.rank - b.rank)
+      .slice(0, MAX_RESULTS)
+      .map(({ destination }) => destination);
+
+    const isValidName = isUserQuery
+      ? /^\S+$/.test(name)
+      : !name.startsWith(" ") && hasOnlyNameCharacters(name);
+    const exists = destinations.some(({ key, label }) => key && label === name);
+    if (isValidName && !exists) {
+      matches.push(this.#conversation(text, isUserQuery ? "new message" : "join or create"));
+    }
+    this.#listbox.show(matches);
+  }
+
+  /** @returns {Destination[]} */
+  #destinations() {
+    const { conversations, knownNames, user } = this.#state;
+    const joined = sortConversations(conversations)
+      .sort(
+        (a, b) =>
+          b.mentionCount - a.mentionCount || Math.sign(b.unreadCount) - Math.sign(a.unreadCount),
+      )
+      .map(({ key, unreadCount }) => {
+        if (unreadCount) return this.#conversation(key, `${unreadCount} unread`);
+        return this.#conversation(key, kindOf(key) === "direct" ? "user" : "");
+      });
+    const channels = knownNames.channels
+      .filter((name) => !conversations.has(name))
+      .map((name) => this.#conversation(name, "channel"));
+    const users = knownNames.users
+      .filter((name) => name !== user.name && !conversations.has(`@${name}`))
+      .map((name) => this.#conversation(`@${name}`, "user"));
+    return [
+      ...joined,
+      ...channels,
+      ...users,
+      {
+        label: "Dashboard",
+        hint: "servers, clients, accounts",
+        open: () => this.#actions.navigation.navigate("/?hub"),
+      },
+      {
+        label: "Settings",
+        hint: "name, notifications, shortcuts",
+        open: () => this.#settings.open(),
+      },
     ];
-    const wanted = typed.replace(/^@/, "");
-    const fits = options.map((one) => [fit(one.label, wanted), one])
-      .filter(([how, one]) => how >= 0 && (typed[0] !== "@" || one.key?.[0] === "@"))
-      .sort(([a], [b]) => a - b).map(([, one]) => one).slice(0, MOST);
-    const isName = typed[0] === "@" ? /^\S+$/.test(wanted) : wanted[0] !== " " && hasNameCharacters(wanted);
-    const isNew = isName && !options.some(({ key, label }) => key && label === wanted);
-    if (isNew) fits.push(option(typed, typed[0] === "@" ? "write to" : "join or create"));
-    this.choices.show(fits);
   }
 
-  take({ key, page }) {
-    this.dialog.close();
-    if (key) return this.app.open(key);
-    if (page === "settings") return this.app.settings.open();
-    history.pushState(null, "", page);
-    this.app.route();
+  /**
+   * @param {string} key
+   * @param {string} hint
+   * @returns {Destination}
+   */
+  #conversation(key, hint) {
+    return { key, label: nameOf(key), hint, open: () => this.#actions.navigation.open(key) };
   }
 }

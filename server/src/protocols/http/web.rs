@@ -22,13 +22,23 @@ macro_rules! files {
 
 files! {
     "hubbub.css" "icon.svg" "index.html" "main.js" "manifest.json"
-    "core/command-parser.js" "core/connection.js" "core/conversations.js"
-    "lib/dom.js" "lib/emoji.js" "lib/markdown.js" "lib/sanitize.js" "lib/text.js"
-    "views/composer.js" "views/listbox.js" "views/login-form.js" "views/search.js"
-    "views/settings.js" "views/shortcuts.js" "views/sidebar.js" "views/switcher.js"
-    "views/dashboard/page.js" "views/dashboard/table.js"
-    "views/messages/action-buttons.js" "views/messages/empty-state.js"
-    "views/messages/message-list.js" "views/messages/message.js"
+    "core/app.js" "core/command-parser.js" "core/connection.js" "core/conversations.js"
+    "core/http.js" "core/names.js" "core/protocol.js" "core/storage.js" "core/store.js"
+    "core/controllers/dashboard.js" "core/controllers/messages.js" "core/controllers/navigation.js"
+    "core/controllers/session.js" "core/controllers/slash-commands.js"
+    "core/controllers/subscriptions.js"
+    "lib/dom.js" "lib/emoji.js" "lib/format.js" "lib/markdown.js" "lib/sanitize.js" "lib/text.js"
+    "lib/types.js"
+    "views/listbox.js" "views/login-form.js" "views/member-list.js" "views/notifications.js"
+    "views/search.js" "views/settings.js" "views/shell.js" "views/shortcuts.js" "views/sidebar.js"
+    "views/switcher.js"
+    "views/composer/completion.js" "views/composer/composer.js" "views/composer/options.js"
+    "views/dashboard/access-control.js" "views/dashboard/edit-form.js"
+    "views/dashboard/monitoring.js" "views/dashboard/page.js" "views/dashboard/section.js"
+    "views/dashboard/sparkline.js" "views/dashboard/table.js"
+    "views/messages/action-buttons.js" "views/messages/attachment.js"
+    "views/messages/command-output.js" "views/messages/empty-state.js" "views/messages/layout.js"
+    "views/messages/message-list.js" "views/messages/message.js" "views/messages/scheduled.js"
 }
 
 /// The entity tag of all files together, without the prefix `W/`. It is weak because it covers both encodings.

@@ -1,86 +1,155 @@
-// A table of the hub's pages. Its rows stay the same elements while their figures change, so that a focus, a question or the
-// pointer never loses its row. What cannot be taken back asks in its row first.
+// A dashboard table. Rows are keyed and reused across updates, which preserves the focus and any
+// open confirmation.
 
-import { el, fill, nodes, svg } from "../../lib/dom.js";
-import { number } from "../../lib/text.js";
+/** @import { Child } from "../../lib/dom.js" */
 
-/** A line of values over time, on the scale of `top` or of its greatest value. */
-export function spark(values, top = Math.max(...values, 1)) {
-  const points = values.map((value, n) => `${((n * 120) / Math.max(1, values.length - 1)).toFixed(1)} ${(23 - (value / top) * 21).toFixed(1)}`);
-  if (points.length === 1) points.push(`120 ${points[0].split(" ")[1]}`);
-  const path = `M${points.join(" ")}`;
-  return svg("svg", { class: "spark", viewBox: "0 0 120 24", preserveAspectRatio: "none", "aria-hidden": "true" },
-    svg("path", { class: "area", d: `${path} V24 H0z` }), svg("path", { d: path }));
+import { el, linkButton, onEscape, setChildren, toNodes } from "../../lib/dom.js";
+import { errorMessage, formatNumber } from "../../lib/format.js";
+
+/** @typedef {{ heading: string, className?: string }} Column */
+/**
+ * @typedef {object} RowAction
+ * @property {string} label
+ * @property {string} [confirmation] A question that the user must confirm first.
+ * @property {() => Promise<void> | void} run
+ */
+/** @typedef {{ key: string, cells: Child[], actions?: RowAction[], className?: string }} RowData */
+
+const INITIAL_ROWS = 8;
+const ROWS_PER_PAGE = 100;
+
+class TableRow {
+  element = el("tr");
+
+  #cells;
+  #actionLabels = "";
+  #isConfirming = false;
+
+  /** @param {Column[]} columns */
+  constructor(columns) {
+    this.#cells = columns.map(({ className }) => el("td", { class: className }));
+    this.element.append(...this.#cells);
+  }
+
+  /** @param {RowData} data */
+  update({ cells, actions = [], className = "" }) {
+    for (const [index, content] of cells.entries())
+      this.#cells[index]?.replaceChildren(...toNodes([content]));
+    if (!this.#isConfirming) this.element.className = className;
+
+    // The actions occupy the column after the data.
+    const labels = actions.map(({ label }) => label).join();
+    if (labels === this.#actionLabels) return;
+    this.#actionLabels = labels;
+    this.#cells[cells.length]?.replaceChildren(
+      ...actions.map((action) => this.#renderButton(action)),
+    );
+  }
+
+  /** @param {RowAction} action */
+  #renderButton(action) {
+    const button = el("button", { class: "row-button" }, action.label);
+    button.onclick = () => (action.confirmation ? this.#confirm(action, button) : action.run());
+    return button;
+  }
+
+  /**
+   * Shows an inline confirmation, which also displays the error if the action fails.
+   * @param {RowAction} action
+   * @param {HTMLElement} trigger
+   */
+  #confirm({ label, confirmation, run }, trigger) {
+    const message = el("span", { role: "alert" }, confirmation);
+    const confirmButton = el("button", { class: "button" }, label);
+    const cancelButton = el("button", { class: "row-button" }, "Cancel");
+    const prompt = el("span", { class: "inline-confirm" }, message, confirmButton, cancelButton);
+    const close = () => {
+      this.#isConfirming = false;
+      this.element.className = "";
+      prompt.remove();
+      trigger.focus();
+    };
+    onEscape(prompt, close);
+    cancelButton.onclick = close;
+    confirmButton.onclick = async () => {
+      try {
+        await run();
+        close();
+      } catch (error) {
+        message.textContent = errorMessage(error);
+      }
+    };
+
+    this.#isConfirming = true;
+    this.element.className = "confirming";
+    trigger.parentElement?.append(prompt);
+    confirmButton.focus();
+  }
 }
 
-/** Whether it is several children, and not the tag, properties and children of one. */
-const isList = (cell) => Array.isArray(cell) && !(typeof cell[0] === "string" && cell[1]?.constructor === Object);
-
 export class Table {
-  /** Columns are `[heading, class]`. Rows of `update` are `{ key, cells, actions, class }`. */
-  constructor(columns, { few = 8, empty = "", ...props } = {}) {
-    this.rows = new Map();
-    this.limit = few;
-    this.body = el("tbody");
-    this.more = el("button", { class: "quiet", onclick: () => this.grow() });
-    this.none = el("p", { class: "dim" }, empty);
-    this.headings = columns.map(([heading, classes]) => el("th", { class: classes, scope: "col" }, heading || ["span", { class: "vh" }, "Actions"]));
-    this.columns = columns;
-    this.table = el("table", props, el("thead", {}, el("tr", {}, ...this.headings)), this.body);
-    this.element = el("div", {}, this.table, this.none, this.more);
+  #columns;
+  #table;
+  #body = el("tbody");
+  #emptyMessage = el("p", { class: "dimmed" });
+  #moreButton = linkButton("", () => {
+    this.#limit += ROWS_PER_PAGE;
+    this.#render();
+  });
+  #limit = INITIAL_ROWS;
+  /** @type {RowData[]} */
+  #data = [];
+  /** @type {Map<string, TableRow>} */
+  #rows = new Map();
+
+  /**
+   * @param {Column[]} columns A column without a heading contains the actions.
+   * @param {string} [className]
+   */
+  constructor(columns, className) {
+    this.#columns = columns;
+    const headings = columns.map((column) =>
+      el(
+        "th",
+        { class: column.className, scope: "col" },
+        column.heading || el("span", { class: "visually-hidden" }, "Actions"),
+      ),
+    );
+    this.#table = el(
+      "table",
+      { class: className },
+      el("thead", {}, el("tr", {}, ...headings)),
+      this.#body,
+    );
+    this.element = el("div", {}, this.#table, this.#emptyMessage, this.#moreButton);
   }
 
-  grow() {
-    this.limit += 100;
-    this.update(this.all);
+  /** The number of rows, including those beyond the display limit. */
+  get size() {
+    return this.#data.length;
   }
 
-  update(all) {
-    this.all = all;
-    const rows = all.slice(0, this.limit).map((row) => this.row(row));
-    this.rows = new Map(rows.map((row) => [row.key, row]));
-    fill(this.body, rows.map(({ element }) => element));
-    this.table.hidden = !all.length;
-    this.none.hidden = all.length > 0;
-    this.more.hidden = all.length <= this.limit;
-    this.more.textContent = `${number(all.length - this.limit)} more`;
+  /** @param {RowData[]} data */
+  update(data, emptyText = "") {
+    this.#data = data;
+    this.#emptyMessage.textContent = emptyText;
+    this.#render();
   }
 
-  row({ key, cells, actions = [], classes = "" }) {
-    const row = this.rows.get(key) ?? { key, element: el("tr"), cells: [], actions: null };
-    cells.forEach((cell, n) => {
-      row.cells[n] ??= row.element.appendChild(el("td", { class: this.columns[n][1] }));
-      row.cells[n].replaceChildren(...nodes(isList(cell) ? cell : [cell]));
+  #render() {
+    const previous = this.#rows;
+    this.#rows = new Map();
+    const elements = this.#data.slice(0, this.#limit).map((data) => {
+      const row = previous.get(data.key) ?? new TableRow(this.#columns);
+      row.update(data);
+      this.#rows.set(data.key, row);
+      return row.element;
     });
-    const names = actions.map(({ name }) => name).join();
-    if (row.actions !== names && this.columns.length > cells.length) {
-      row.end ??= row.element.appendChild(el("td", { class: "end" }));
-      row.end.replaceChildren(...actions.map((action) => this.button(row, action)));
-      row.actions = names;
-    }
-    if (!row.isAsked) row.element.className = classes;
-    return row;
-  }
+    setChildren(this.#body, elements);
 
-  /** `ask` is the question of an action that needs one, `run` does it and may fail. */
-  button(row, { name, ask, run }) {
-    const button = el("button", { class: "kick" }, name);
-    const close = () => {
-      row.isAsked = false;
-      row.element.className = "";
-      row.end.lastChild.remove();
-      button.focus();
-    };
-    const sure = () => {
-      const words = el("span", { role: "alert" }, ask);
-      const act = () => run().then(close, (error) => (words.textContent = error.message));
-      row.isAsked = true;
-      row.element.className = "asked";
-      row.end.append(el("span", { class: "sure", onkeydown: (event) => event.key === "Escape" && close() }, words,
-        ["button", { class: "button", onclick: act }, name], ["button", { class: "kick", onclick: close }, "Keep"]));
-      row.end.lastChild.querySelector("button").focus();
-    };
-    button.onclick = ask ? sure : run;
-    return button;
+    this.#table.hidden = this.size === 0;
+    this.#emptyMessage.hidden = this.size > 0;
+    this.#moreButton.hidden = this.size <= this.#limit;
+    this.#moreButton.textContent = `${formatNumber(this.size - this.#limit)} more`;
   }
 }

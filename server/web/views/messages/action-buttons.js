@@ -1,63 +1,122 @@
-// The action buttons of a message. The sender chooses the label, so a click alone is not consent: a request is sent only after
-// the reader has seen all of it in a dialog, and never with the reader's credentials.
+// The action buttons of a message.
+//
+// The sender chooses the label, so a click alone is not consent. A request is sent only after the
+// user has reviewed it in a dialog, and never with the user's credentials.
 
-import { dialog, el } from "../../lib/dom.js";
+/** @import { Action, CopyAction, HttpAction } from "../../lib/sanitize.js" */
+/** @import { DeepReadonly } from "../../lib/types.js" */
+
+import { closeOnBackdropClick, el } from "../../lib/dom.js";
 import { link } from "../../lib/markdown.js";
-import { isActionTarget } from "../../lib/sanitize.js";
-import { line } from "../../lib/text.js";
+import { isAllowedActionUrl } from "../../lib/sanitize.js";
+import { singleLine } from "../../lib/text.js";
 
-/** Characters of a copied value that fit beside the button. Longer values need confirmation. */
-const MAX_INLINE_COPY = 100;
+/** The longest copied value that is displayed beside the button. Longer ones need confirmation. */
+const MAX_INLINE_COPY_LENGTH = 100;
 
-/** Shows `details` in a modal dialog. Resolves to whether the reader chose `verb`. */
-function confirmAction(question, explanation, details, verb) {
-  // The second half of a double click on the message's button must not confirm.
-  const accept = ({ detail }) => detail <= 1 && modal.close(verb);
-  const modal = dialog(el("dialog", { class: "float confirm", "aria-label": question },
-    ["h2", { tabindex: "-1", autofocus: true }, question], ["p", {}, explanation], ["pre", {}, details],
-    ["div", { class: "row" },
-      ["button", { class: "button", onclick: () => modal.close() }, "Cancel"],
-      ["button", { class: "button go", onclick: accept }, verb]]));
-  document.body.append(modal);
-  modal.showModal();
+/**
+ * Shows a modal dialog and resolves to whether the user confirmed.
+ * @param {{ title: string, explanation: string, details: string, confirmLabel: string }} content
+ * @returns {Promise<boolean>}
+ */
+function confirmAction({ title, explanation, details, confirmLabel }) {
+  const cancelButton = el("button", { class: "button" }, "Cancel");
+  const confirmButton = el("button", { class: "button primary" }, confirmLabel);
+  const dialog = el(
+    "dialog",
+    { class: "popup confirm", "aria-label": title },
+    el("h2", { tabindex: -1, autofocus: true }, title),
+    el("p", {}, explanation),
+    el("pre", {}, details),
+    el("div", { class: "row" }, cancelButton, confirmButton),
+  );
+  closeOnBackdropClick(dialog);
+  cancelButton.onclick = () => dialog.close();
+  confirmButton.onclick = ({ detail: clickCount }) => {
+    // The second half of a double click on the message's button must not confirm.
+    if (clickCount <= 1) dialog.close(confirmLabel);
+  };
+
+  document.body.append(dialog);
+  dialog.showModal();
   return new Promise((resolve) => {
-    modal.onclose = () => {
-      modal.remove();
-      resolve(modal.returnValue === verb);
+    dialog.onclose = () => {
+      dialog.remove();
+      resolve(dialog.returnValue === confirmLabel);
     };
   });
 }
 
-async function copy({ value }, from) {
-  const isInline = line(value, MAX_INLINE_COPY) === value;
-  const details = value.replace(/\r\n?/g, "\n");
-  if (!isInline && !(await confirmAction("Copy this text?", `It was written by ${from}.`, details, "Copy"))) return "";
+/**
+ * Runs a `copy` action and returns the status to display.
+ * @param {Readonly<CopyAction>} action
+ * @param {string} sender
+ */
+async function copyText({ value }, sender) {
+  const fitsInline = singleLine(value, MAX_INLINE_COPY_LENGTH) === value;
+  if (!fitsInline) {
+    const isConfirmed = await confirmAction({
+      title: "Copy this text?",
+      explanation: `This text was written by ${sender}.`,
+      details: value.replace(/\r\n?/g, "\n"),
+      confirmLabel: "Copy",
+    });
+    if (!isConfirmed) return "";
+  }
+
   await navigator.clipboard.writeText(value);
-  return isInline ? `copied: ${value}` : "copied";
+  return fitsInline ? `Copied: ${value}` : "Copied";
 }
 
-async function request({ url, method, headers, body }, from) {
-  if (!isActionTarget(url, location.origin)) return "this page may not send there";
-  const head = [`${method} ${decodeURIComponent(url.pathname)}`,
-    ...[...url.searchParams, ...headers].map(([name, value]) => `${name}: ${value}`)];
-  const details = `${head.map((text) => line(text)).join("\n")}\n\n${body}`.trimEnd();
-  const explanation = `It was written by ${from} and can publish to this hub. It is sent from your device, without your login.`;
-  if (!(await confirmAction("Send this request?", explanation, details, "Send"))) return "";
+/**
+ * Runs an `http` action and returns the status to display.
+ * @param {DeepReadonly<HttpAction>} action
+ * @param {string} sender
+ */
+async function sendRequest({ url, method, headers, body }, sender) {
+  if (!isAllowedActionUrl(url, location.origin)) return "Blocked: this URL is not allowed";
 
-  const response = await fetch(url, { method, headers, body: body || undefined, credentials: "omit", redirect: "error" });
-  await response.body?.cancel(); // a stream would occupy one of the browser's few connections to the hub
-  return response.ok ? "done" : `${response.status} ${response.statusText}`;
+  const lines = [
+    `${method} ${decodeURIComponent(url.pathname)}`,
+    ...[...url.searchParams, ...headers].map(([name, value]) => `${name}: ${value}`),
+  ];
+  const isConfirmed = await confirmAction({
+    title: "Send this request?",
+    explanation:
+      `This request was written by ${sender} and can publish to this hub. ` +
+      "It will be sent from your device, without your credentials.",
+    details: `${lines.map((line) => singleLine(line)).join("\n")}\n\n${body}`.trimEnd(),
+    confirmLabel: "Send",
+  });
+  if (!isConfirmed) return "";
+
+  const response = await fetch(url.href, {
+    method,
+    headers: Object.fromEntries(headers),
+    body: body || undefined,
+    credentials: "omit",
+    redirect: "error",
+  });
+  // A streaming response would occupy one of the browser's few connections to the hub.
+  await response.body?.cancel();
+  return response.ok ? "Done" : `${response.status} ${response.statusText}`;
 }
 
-/** The buttons for the sanitized actions of a message by `from`. */
-export function actionButtons(actions, from) {
+/**
+ * @param {readonly DeepReadonly<Action>[]} actions
+ * @param {string} sender
+ */
+export function renderActionButtons(actions, sender) {
   if (!actions.length) return null;
-  const result = el("output");
-  const run = async (action) => {
-    result.textContent = await (action.type === "copy" ? copy : request)(action, from).catch(() => "failed");
-  };
-  const buttons = actions.map((action) => (action.type === "view"
-    ? link(action.url, { class: "button" }, action.label)
-    : ["button", { class: "button", onclick: () => run(action) }, action.label]));
-  return ["div", { class: "doing" }, ...buttons, result];
+  const status = el("output");
+  const buttons = actions.map((action) => {
+    if (action.type === "view") return link(action.url, { class: "button" }, action.label);
+    const onclick = async () => {
+      const result =
+        action.type === "copy" ? copyText(action, sender) : sendRequest(action, sender);
+      status.textContent = await result.catch(() => "Failed");
+    };
+    return el("button", { class: "button", onclick }, action.label);
+  });
+  return el("div", { class: "actions" }, ...buttons, status);
 }

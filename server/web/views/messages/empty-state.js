@@ -1,57 +1,136 @@
-// What an empty conversation shows: how to send something to this channel from a terminal, ready to be copied. Who is in no
-// conversation yet sees the channels.
+// The content of an empty conversation: example commands, or the start page's channel list.
 
-import { quoted } from "../../core/command-parser.js";
-import { el } from "../../lib/dom.js";
-import { keyOf, kind, title } from "../../core/conversations.js";
-import { count } from "../../lib/text.js";
+/** @import { ReadonlyState } from "../../core/app.js" */
+/** @import { ChannelInfo } from "../../core/protocol.js" */
+/** @import { Child } from "../../lib/dom.js" */
 
-const MOST = 200; // channels to choose from
+import { quote } from "../../core/command-parser.js";
+import { channelKey, kindOf, nameOf, urlOf } from "../../core/names.js";
+import { el, linkButton } from "../../lib/dom.js";
+import { pluralize } from "../../lib/format.js";
 
-/** The channels of the hub, for somebody who is in none. The one with the most listeners is first. */
-function choice({ talk, href }) {
-  const order = (a, b) => b.subscribers - a.subscribers || a.name.localeCompare(b.name);
-  const row = ({ name, topic, subscribers }) => ["a", { href: href(keyOf(name)) },
-    ["b", {}, name], ["span", {}, topic], ["small", {}, subscribers > 0 && count(subscribers, "listener")]];
-  return [el("li", { class: "msg" }, ["div", { class: "what" },
-    ["h2", {}, "Join a channel"],
-    ["p", {}, "More can follow at any time, with + beside Channels."],
-    ["div", { class: "places" }, ...[...talk.channels].sort(order).slice(0, MOST).map(row)]])];
+const MAX_CHANNELS = 200;
+const DEFAULT_PORT = "7411";
+
+/** @param {string} text */
+const code = (text) => el("code", {}, text);
+
+/** @param {string} word */
+const shellQuote = (word) =>
+  /^[\p{L}\p{N}_~.:=+@%/-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+
+/**
+ * @param {string} title
+ * @param {string} text
+ * @param {Child} [extra]
+ */
+function renderIntro(title, text, extra) {
+  const content = el("div", { class: "content" }, el("h2", {}, title), el("p", {}, text), extra);
+  return el("li", { class: "message" }, content);
 }
 
-export function welcome(app) {
-  const { talk, me } = app;
-  const name = title(talk.key);
-  if (talk.refused || !me) return [];
-  if (talk.channels) return choice(app);
-  if (kind(talk.key) !== "channel") {
-    const text = kind(talk.key) === "person" ? `What you write reaches ${name} alone.` : `What is said in channels like ${name} appears here.`;
-    return [el("li", { class: "msg" }, ["div", { class: "what" }, ["h2", {}, "Nothing yet"], ["p", {}, text]])];
+/**
+ * @param {string} program
+ * @param {string} command
+ * @param {...Child} hint
+ */
+function renderExample(program, command, ...hint) {
+  const copyButton = linkButton("Copy", async () => {
+    await navigator.clipboard.writeText(command);
+    copyButton.textContent = "Copied";
+  });
+  const example = el("div", { class: "example" }, code(command), copyButton);
+  return el(
+    "li",
+    { class: "message" },
+    el("b", { class: "sender bot" }, program),
+    el("div", { class: "content" }, example, el("p", {}, ...hint)),
+  );
+}
+
+/**
+ * Renders commands that publish to `channel`. They use this page's host name, so that they work
+ * from the user's machine.
+ * @param {string} channel
+ * @param {string} port The port of the hub's text protocol.
+ */
+function renderExamples(channel, port) {
+  const { hostname, host, origin, protocol } = location;
+  const isPlainHttp = protocol === "http:";
+  const isLoopback = /^(localhost|127\.0\.0\.1|\[::1\])$/.test(hostname);
+  const isDefaultServer = isLoopback && isPlainHttp && port === DEFAULT_PORT;
+  const serverOption = isDefaultServer ? "" : `--server ${shellQuote(origin)} `;
+  const publishCommand = `hubbub ${serverOption}pub ${shellQuote(channel)}`;
+  const url = `${isPlainHttp ? host : origin}/${channel.replace(/[ %/]/g, encodeURIComponent)}`;
+
+  const curl = renderExample(
+    "curl",
+    `curl -d "Hello from curl" ${shellQuote(url)}`,
+    "Add ",
+    code('-H "Priority: high"'),
+    " to highlight the message, or ",
+    code('-H "Title: db1"'),
+    " to set a title.",
+  );
+  const netcat = renderExample(
+    "nc",
+    `echo publish ${shellQuote(quote(channel))} Hello from nc | nc -q1 ${hostname} ${port}`,
+    "For an interactive session, run ",
+    code(`nc ${hostname} ${port}`),
+    " and enter ",
+    code(`subscribe ${quote(channel)}`),
+    ".",
+  );
+  const cli = renderExample(
+    "hubbub",
+    `${publishCommand} "Hello from a script"`,
+    "To publish a program's output, use a pipe: ",
+    code(`make | ${publishCommand}`),
+  );
+  return isPlainHttp ? [curl, netcat, cli] : [curl, cli];
+}
+
+/** @param {readonly Readonly<ChannelInfo>[]} channels */
+function renderChannelList(channels) {
+  const links = channels
+    .toSorted((a, b) => b.subscribers - a.subscribers || a.name.localeCompare(b.name))
+    .slice(0, MAX_CHANNELS)
+    .map(({ name, topic, subscribers }) =>
+      el(
+        "a",
+        { href: urlOf(channelKey(name)) },
+        el("b", {}, name),
+        el("span", {}, topic),
+        el("small", {}, subscribers > 0 && pluralize(subscribers, "subscriber")),
+      ),
+    );
+  return el("div", { class: "channel-list" }, ...links);
+}
+
+/** @param {ReadonlyState} state */
+export function renderEmptyState({ current, serverAddresses, availableChannels }) {
+  if (current.error || !serverAddresses) return [];
+  if (!current.key) {
+    const hint = "You can join more later with the + button in the sidebar.";
+    return [renderIntro("Join a channel", hint, renderChannelList(availableChannels ?? []))];
   }
-  // The commands must work from where the reader is, so they name the address of this page.
-  const { hostname, host, protocol } = location;
-  const port = me.servers[0]?.split(":").at(-1) ?? "7411";
-  const isHere = /^(localhost|127\.0\.0\.1|\[::1\])$/.test(hostname);
-  const forShell = (word) => (/^[\p{L}\p{N}_~.:=+@%/-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-  const server = isHere && protocol === "http:" && port === "7411" ? "" : `--server ${forShell(location.origin)} `;
-  const address = protocol === "https:" ? location.origin : host;
-  const command = (program, text, ...about) => {
-    const copy = ({ target }) => navigator.clipboard.writeText(text).then(() => (target.textContent = "Copied"));
-    return el("li", { class: "msg" }, ["b", { class: "who bot" }, program],
-      ["div", { class: "what" },
-        ["div", { class: "cmd" }, ["code", {}, text], ["button", { class: "quiet", onclick: copy }, "Copy"]], ["p", {}, ...about]]);
-  };
-  const code = (text) => ["code", {}, text];
-  const path = name.replace(/[ %/]/g, encodeURIComponent);
-  return [
-    el("li", { class: "msg" }, ["div", { class: "what" }, ["h2", {}, "Say the first word"],
-      ["p", {}, `This page listens to the channel ${name}. Send something to it from a terminal, and it appears below at once.`]]),
-    command("curl", `curl -d "Hello from curl" ${forShell(`${address}/${path}`)}`,
-      "With ", code('-H "Priority: high"'), " it stands out, with ", code('-H "Title: db1"'), " it has a title."),
-    protocol === "http:" && command("nc", `echo publish ${forShell(quoted(name))} Hello from nc | nc -q1 ${hostname} ${port}`,
-      "Or stay: ", code(`nc ${hostname} ${port}`), ", then ", code(`subscribe ${quoted(name)}`), ", and answer from there."),
-    command("hubbub", `hubbub ${server}pub ${forShell(name)} "Hello from a script"`,
-      "It also takes what another program prints: ", code(`make | hubbub ${server}pub ${forShell(name)}`)),
-    el("li", { class: "rule new" }, ["span", {}, "Listening"]),
-  ].filter(Boolean);
+
+  const name = nameOf(current.key);
+  switch (kindOf(current.key)) {
+    case "direct":
+      return [renderIntro("No messages yet", `Messages that you send here go only to ${name}.`)];
+    case "pattern":
+      return [
+        renderIntro("No messages yet", `Messages from channels matching ${name} appear here.`),
+      ];
+    default:
+      return [
+        renderIntro(
+          "Send your first message",
+          `You are subscribed to ${name}. Publish from a terminal, and the message appears here.`,
+        ),
+        ...renderExamples(name, serverAddresses[0]?.split(":").at(-1) ?? DEFAULT_PORT),
+        el("li", { class: "divider new" }, el("span", {}, "Waiting for messages")),
+      ];
+  }
 }

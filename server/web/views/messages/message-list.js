@@ -1,217 +1,331 @@
-// The part of the page in which messages scroll. Only a window of them is in the page, so that ten thousand are as light as
-// a hundred. At the end it follows what comes; where the reader scrolled back, nothing moves.
+// The scrolling list of messages.
+//
+// The list is virtualized: only a window of the conversation is in the DOM. At the end, the window
+// follows new messages. Once the user scrolls up, it stays fixed.
+//
+// The container uses `column-reverse`, so `scrollTop` is 0 at the end and negative above it.
 
-import { $, el, fill, icon } from "../../lib/dom.js";
-import { message } from "./message.js";
-import { sanitize } from "../../lib/sanitize.js";
-import { layout, place } from "../../core/conversations.js";
-import { clock, count, duration, line } from "../../lib/text.js";
+/** @import { ViewContext } from "../../core/app.js" */
+/** @import { Composer } from "../composer/composer.js" */
+/** @import { ItemRow, Row } from "./layout.js" */
 
-const STEP = 50; // messages that are added where the reader comes near the edge
-const MOST = 250;
-const NEAR = 900; // pixels
-const AT_END = 8;
-const MAX_SCHEDULED = 5; // rows; they follow the newest message and would push it out of view
+import { upperBound } from "../../core/conversations.js";
+import { nameOf } from "../../core/names.js";
+import { $, $$, el, setChildren } from "../../lib/dom.js";
+import { pluralize } from "../../lib/format.js";
+import { renderEmptyState } from "./empty-state.js";
+import { layoutRows } from "./layout.js";
+import { renderItem } from "./message.js";
+import { ScheduledRows } from "./scheduled.js";
 
-/** "Offline for 4 minutes: 9 messages fetched, 2 lost" */
-function remark(note) {
-  if (typeof note === "string") return line(note, 2000);
-  const { away, fetched, lost } = note;
-  if (!away) return lost === 1 ? "A message is missing here" : `${count(lost, "message")} are missing here`;
-  return `Offline for ${duration(away)}: ${count(fetched, "message")} fetched${lost ? `, ${count(lost, "message")} lost` : ""}`;
-}
+/** How many items the window gains when the user approaches its edge. */
+const PAGE_SIZE = 50;
+const MAX_WINDOW_SIZE = 250;
+/** The distance from the window's edge at which it is extended. */
+const PRELOAD_DISTANCE_PX = 900;
+const END_TOLERANCE_PX = 8;
+/** "Expand all" skips messages with more characters than this. */
+const MAX_EXPAND_ALL_SIZE = 8192;
 
-export class Log {
-  constructor(app) {
-    this.app = app;
-    this.box = $(".log");
-    this.list = $("ol", this.box);
-    this.newer = $(".newer");
-    this.rows = new Map(); // id → the element and what it shows
-    this.heard = []; // what is still to be announced
-    this.box.onscroll = () => this.scrolled();
-    this.box.onkeydown = (event) => this.key(event);
-    this.newer.onclick = () => this.toEnd();
-  }
+export class MessageList {
+  #state;
+  #actions;
+  #composer;
+  #onSelectResult;
+  #scheduledRows;
+  #container = $(".message-list");
+  #list = $(".message-list > ol");
+  #jumpButton = $(".jump-to-latest");
 
-  /** What is shown: the conversation, or what a search has found in it. */
-  get source() {
-    return this.app.found ?? this.app.talk;
+  /** @type {object | undefined} The conversation or search that the window belongs to. */
+  #renderedSource;
+  /** @type {string | undefined} The first item in the window. Undefined until there is one. */
+  #firstId;
+  /** @type {string | undefined} The last item in the window. Undefined while following the end. */
+  #lastId;
+  /** @type {Map<string, { element: HTMLElement, signature: string }>} Rendered rows by ID. */
+  #rowCache = new Map();
+  /** @type {{ channels: unknown, rows: HTMLElement[] } | undefined} */
+  #emptyStateCache;
+  /** @type {WeakSet<object>} The items that the user has expanded or collapsed individually. */
+  #toggledItems = new WeakSet();
+
+  /**
+   * @param {ViewContext} context
+   * @param {Composer} composer
+   * @param {(id: string) => void} onSelectResult Called when the user selects a search result.
+   */
+  constructor(context, composer, onSelectResult) {
+    this.#state = context.state;
+    this.#actions = context.actions;
+    this.#composer = composer;
+    this.#onSelectResult = onSelectResult;
+    this.#scheduledRows = new ScheduledRows(context, composer);
+
+    this.#container.onscroll = () => this.#onScroll();
+    this.#container.onkeydown = (event) => this.#onKeyDown(event);
+    this.#jumpButton.onclick = () => this.#jumpToEnd();
+    context.on("switchConversation", () => {
+      this.#container.setAttribute("aria-label", `Messages in ${nameOf(this.#state.current.key)}`);
+      this.render();
+    });
   }
 
   get isAtEnd() {
-    return this.last === null && this.box.scrollTop > -AT_END;
+    return this.#isFollowing && this.#container.scrollTop > -END_TOLERANCE_PX;
   }
 
-  /** Starts again at the end. */
-  toEnd() {
-    this.last = null; // the id of the last message in the page; null while it follows the end
-    this.first = null; // the id of the first one; null until there is one
-    this.render();
-    this.box.scrollTop = 0;
-    this.app.seen();
+  get #isFollowing() {
+    return this.#lastId === undefined;
   }
 
-  /** Shows the place of one message and puts the focus on it. */
-  reveal(id) {
-    const { items } = this.source;
-    const at = place(items, id);
-    this.first = items[Math.max(0, at - STEP)]?.id;
-    this.last = items[at + STEP]?.id ?? null;
-    this.render();
-    const row = this.rows.get(id)?.element;
-    if (!row) return;
-    row.scrollIntoView({ block: "center" });
-    row.focus({ preventScroll: true });
-    row.classList.add("revealed");
-    row.onblur = () => row.classList.remove("revealed");
-  }
-
-  /** The places in the list between which messages are in the page. */
-  get range() {
-    const { items } = this.source;
-    this.first ??= items.at(-Math.min(STEP, items.length))?.id;
-    const from = place(items, this.first);
-    return [from - (items[from - 1]?.id === this.first), this.last === null ? items.length : place(items, this.last)];
+  get #source() {
+    return this.#state.search ?? this.#state.current;
   }
 
   render() {
-    const { app, source } = this;
-    if (this.shown !== source) {
-      this.shown = source;
-      this.rows.clear();
-      this.list.replaceChildren();
-      return this.toEnd();
+    const source = this.#source;
+    if (source !== this.#renderedSource) {
+      this.#renderedSource = source;
+      this.#rowCache.clear();
+      this.#emptyStateCache = undefined;
+      this.#list.replaceChildren();
+      this.#jumpToEnd();
+      return;
     }
+
     const { items } = source;
-    const [from, to] = this.range;
-    if (this.last === null && to - from > MOST && this.isAtEnd) {
-      this.first = items[to - STEP].id;
-      return this.render();
+    const { current, search } = this.#state;
+    let { start, end } = this.#window();
+    if (end - start > MAX_WINDOW_SIZE && this.isAtEnd) {
+      start = end - PAGE_SIZE;
+      this.#firstId = items[start]?.id;
     }
-    const rows = new Map();
-    const elements = layout(source, from, to).map((row) => {
-      const { item } = row;
-      const { me, programs } = app.state;
-      const look = JSON.stringify([row.time, row.name, row.same, row.text, row.note, item?.open, item?.pending && String(app.hub.online),
-        app.talk.unfolded, me.name, programs.has(item?.from)]);
-      const old = this.rows.get(row.id);
-      const element = old?.look === look ? old.element : this.draw(row);
-      rows.set(row.id, { element, look });
-      return element;
-    });
-    this.rows = rows;
-    const isEmpty = (!items.length || !app.talk.key) && app.talk.isLoaded && !app.found;
-    this.list.className = isEmpty ? "first" : "";
-    if (isEmpty) elements.push(...app.welcome());
-    if (this.last === null && !app.found) elements.push(...app.later.rows);
-    this.steady(() => fill(this.list, elements));
-    const newer = items.length - to;
-    this.newer.hidden = this.last === null;
-    this.newer.textContent = newer ? `${count(newer, "newer message")}` : "To the end";
+
+    const lastSeenId = current.unreadCount ? current.lastReadId : current.newDividerId;
+    const elements = this.#renderRows(layoutRows(items, start, end, search ? "" : lastSeenId));
+    const isEmpty = !search && current.isLoaded && (!items.length || !current.key);
+    if (isEmpty) elements.push(...this.#renderEmptyState());
+    if (this.#isFollowing && !search) elements.push(...this.#scheduledRows.render());
+    this.#list.className = isEmpty ? "empty-state" : "";
+    this.#preserveScroll(() => setChildren(this.#list, elements));
+
+    const newerCount = items.length - end;
+    this.#jumpButton.hidden = this.#isFollowing;
+    this.#jumpButton.textContent = newerCount
+      ? pluralize(newerCount, "newer message")
+      : "Jump to latest";
   }
 
-  /** Renders one row. A message that fails to render becomes a placeholder and does not affect the others. */
-  draw(row) {
-    if (!row.item) return el("li", { class: `rule ${row.rule}` }, ["span", {}, row.text ?? remark(row.note)]);
-    let element;
-    try {
-      element = message(row, this.app);
-    } catch (error) {
-      console.error(error);
-      element = el("li", { class: "msg", tabindex: "-1" }, ["b", { class: "who" }, row.item.from],
-        ["div", { class: "what wrong" }, "This message cannot be displayed"]);
-    }
+  /**
+   * Scrolls to a message, then highlights and focuses it.
+   * @param {string} id
+   */
+  reveal(id) {
+    // Switches to the current source first, because that resets the window.
+    this.render();
+    const { items } = this.#source;
+    const index = upperBound(items, id);
+    this.#firstId = items[Math.max(0, index - PAGE_SIZE)]?.id;
+    this.#lastId = items[index + PAGE_SIZE]?.id;
+    this.render();
+
+    const row = this.#rowCache.get(id)?.element;
+    if (!row) return;
+    row.scrollIntoView({ block: "center" });
+    row.focus({ preventScroll: true });
+    row.classList.add("highlighted");
+    row.onblur = () => row.classList.remove("highlighted");
+  }
+
+  #jumpToEnd() {
+    this.#firstId = undefined;
+    this.#lastId = undefined;
+    this.render();
+    this.#container.scrollTop = 0;
+    this.#actions.navigation.markReadIfViewing();
+  }
+
+  /** Returns the window as a half-open range of item indices. */
+  #window() {
+    const { items } = this.#source;
+    this.#firstId ??= items[Math.max(0, items.length - PAGE_SIZE)]?.id;
+    const afterFirst = upperBound(items, this.#firstId ?? "");
+    // The first item may have been evicted or replaced.
+    const hasFirst = afterFirst > 0 && items[afterFirst - 1]?.id === this.#firstId;
+    return {
+      start: hasFirst ? afterFirst - 1 : afterFirst,
+      end: this.#lastId === undefined ? items.length : upperBound(items, this.#lastId),
+    };
+  }
+
+  /**
+   * Returns the elements for `rows`, reusing those whose appearance has not changed.
+   * @param {Row[]} rows
+   */
+  #renderRows(rows) {
+    const previous = this.#rowCache;
+    this.#rowCache = new Map();
+    return rows.map((row) => {
+      const signature = this.#signatureOf(row);
+      const cached = previous.get(row.id);
+      const element = cached?.signature === signature ? cached.element : this.#renderRow(row);
+      this.#rowCache.set(row.id, { element, signature });
+      return element;
+    });
+  }
+
+  /**
+   * Serializes every input that can change the appearance of an existing row.
+   * @param {Row} row
+   */
+  #signatureOf(row) {
+    if (row.type === "divider") return row.text;
+    const { item, showsTime, showsSender, repeatsColumns } = row;
+    const { user, bots, connection } = this.#state;
+    const messageState = item.type === "message" && [
+      this.#isExpanded(item),
+      item.isPending ? connection.isOnline : null,
+      bots.has(item.from),
+      user.name,
+    ];
+    return JSON.stringify([showsTime, showsSender, repeatsColumns, messageState]);
+  }
+
+  /** @param {ItemRow["item"]} item */
+  #isExpanded(item) {
+    const isExpandedByDefault =
+      Boolean(this.#state.current.isExpanded) && (item.size ?? 0) <= MAX_EXPAND_ALL_SIZE;
+    return this.#toggledItems.has(item) !== isExpandedByDefault;
+  }
+
+  /** @param {Row} row */
+  #renderRow(row) {
+    if (row.type === "divider")
+      return el("li", { class: `divider ${row.style}` }, el("span", {}, row.text));
+    const element = this.#renderItemOrPlaceholder(row);
     element.dataset.id = row.id;
-    if (this.app.found) element.onclick = () => this.app.goTo(row.id);
+    if (this.#state.search) element.onclick = () => this.#onSelectResult(row.id);
     return element;
   }
 
-  /** Changes the page so that what the reader looks at stays where it is. */
-  steady(change) {
-    if (this.isAtEnd) return change();
-    const top = this.box.getBoundingClientRect().top;
-    const seen = [...this.list.children].map((row) => [row, row.getBoundingClientRect()]).filter(([, { bottom }]) => bottom > top);
-    change();
-    const still = seen.find(([row]) => row.isConnected);
-    if (still) this.box.scrollTop += still[0].getBoundingClientRect().top - still[1].top;
+  /**
+   * Renders an item. A failure yields a placeholder, so that it cannot affect other rows.
+   * @param {ItemRow} row
+   */
+  #renderItemOrPlaceholder(row) {
+    const { item } = row;
+    try {
+      return renderItem(row, this.#state, {
+        isExpanded: this.#isExpanded(item),
+        onToggleExpanded: () => {
+          if (!this.#toggledItems.delete(item)) this.#toggledItems.add(item);
+          this.render();
+        },
+        preserveScroll: (update) => this.#preserveScroll(update),
+      });
+    } catch (error) {
+      console.error(error);
+      return el(
+        "li",
+        { class: "message", tabindex: -1 },
+        el("b", { class: "sender" }, item.type === "message" ? item.from : item.command),
+        el("div", { class: "content error" }, "This message cannot be displayed."),
+      );
+    }
   }
 
-  scrolled() {
-    const { items } = this.source;
-    const { scrollTop, scrollHeight, clientHeight } = this.box;
-    const above = scrollHeight - clientHeight + scrollTop;
-    if (this.last === null && scrollTop < -AT_END) {
-      this.last = items.at(-1)?.id ?? null;
+  /** Reuses the elements between renders, because replacing one would cancel a click on it. */
+  #renderEmptyState() {
+    const channels = this.#state.availableChannels;
+    if (!this.#emptyStateCache?.rows.length || this.#emptyStateCache.channels !== channels) {
+      this.#emptyStateCache = { channels, rows: renderEmptyState(this.#state) };
+    }
+    return this.#emptyStateCache.rows;
+  }
+
+  /**
+   * Runs a DOM update without moving the rows that the user is reading.
+   * @param {() => void} update
+   */
+  #preserveScroll(update) {
+    if (this.isAtEnd) {
+      update();
+      return;
+    }
+
+    const viewportTop = this.#container.getBoundingClientRect().top;
+    const candidates = [...this.#list.children]
+      .map((row) => ({ row, bounds: row.getBoundingClientRect() }))
+      .filter(({ bounds }) => bounds.bottom > viewportTop);
+    update();
+    const anchor = candidates.find(({ row }) => row.isConnected);
+    if (anchor)
+      this.#container.scrollTop += anchor.row.getBoundingClientRect().top - anchor.bounds.top;
+  }
+
+  #onScroll() {
+    const { items } = this.#source;
+    const { scrollTop, scrollHeight, clientHeight } = this.#container;
+    const distanceToEnd = -scrollTop;
+    const distanceToStart = scrollHeight - clientHeight - distanceToEnd;
+
+    if (this.#isFollowing && distanceToEnd > END_TOLERANCE_PX) {
+      this.#lastId = items.at(-1)?.id;
       this.render();
-    } else if (this.last !== null && -scrollTop < NEAR) {
-      const [from, to] = this.range;
-      if (to < items.length) {
-        this.last = items[Math.min(to + STEP, items.length) - 1].id;
-        this.first = items[Math.max(from, to + STEP - MOST)].id;
+    } else if (!this.#isFollowing && distanceToEnd < PRELOAD_DISTANCE_PX) {
+      const { start, end } = this.#window();
+      if (end < items.length) {
+        this.#lastId = items[Math.min(end + PAGE_SIZE, items.length) - 1]?.id;
+        this.#firstId = items[Math.max(start, end + PAGE_SIZE - MAX_WINDOW_SIZE)]?.id;
         this.render();
-      } else if (scrollTop > -AT_END) {
-        this.last = null;
+      } else if (distanceToEnd < END_TOLERANCE_PX) {
+        this.#lastId = undefined;
         this.render();
-        this.app.seen();
+        this.#actions.navigation.markReadIfViewing();
       }
     }
-    if (above < NEAR) this.extend();
+    if (distanceToStart < PRELOAD_DISTANCE_PX) this.#extendBackwards();
   }
 
-  /** Adds older messages: those that are here, then those that the hub still has. */
-  async extend() {
-    const { items } = this.source;
-    const [from, to] = this.range;
-    if (from) {
-      const first = Math.max(0, from - STEP);
-      this.first = items[first].id;
-      if (to - first > MOST) this.last = items[first + MOST - 1].id;
+  /** Adds older items to the window, fetching more history if none are left in memory. */
+  async #extendBackwards() {
+    const { items } = this.#source;
+    const { start, end } = this.#window();
+    if (start > 0) {
+      const newStart = Math.max(0, start - PAGE_SIZE);
+      this.#firstId = items[newStart]?.id;
+      if (end - newStart > MAX_WINDOW_SIZE)
+        this.#lastId = items[newStart + MAX_WINDOW_SIZE - 1]?.id;
       this.render();
-    } else if (items.length && !this.app.found) {
-      await this.app.older(this.app.talk);
-      if (this.range[0]) this.extend();
+    } else if (items.length && !this.#state.search) {
+      await this.#actions.subscriptions.loadOlder();
+      if (this.#window().start > 0) this.#extendBackwards();
     }
   }
 
-  /** Arrows go from message to message, Enter to what can be done with one, Escape back to the box. */
-  key(event) {
-    const row = event.target.closest?.(".msg");
-    const rows = [...this.list.querySelectorAll(".msg")];
-    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
-    if (step) {
-      const next = row ? rows[rows.indexOf(row) + step] : rows.at(-1);
+  /**
+   * The arrow keys move between messages, Enter moves into a message, and Escape moves back out.
+   * @param {KeyboardEvent} event
+   */
+  #onKeyDown(event) {
+    const rows = $$(".message-list .message");
+    const index = rows.findIndex((row) => row.contains(document.activeElement));
+    const row = rows[index];
+    const isRowFocused = row === document.activeElement;
+
+    if (event.key === "ArrowUp" || event.key === "ArrowDown") {
+      const next = row ? rows[index + (event.key === "ArrowUp" ? -1 : 1)] : rows.at(-1);
       next?.focus();
-    } else if (event.key === "Enter" && event.target === row) {
-      if (this.app.found) row.click();
-      else $("a, button", row)?.focus();
+    } else if (event.key === "Enter" && row && isRowFocused) {
+      if (this.#state.search) row.click();
+      else $$("a, button", row)[0]?.focus();
     } else if (event.key === "Escape") {
-      if (event.target !== row && row) row.focus();
-      else this.app.composer.focus();
-    } else return;
+      if (row && !isRowFocused) row.focus();
+      else this.#composer.focus();
+    } else {
+      return;
+    }
     event.preventDefault();
   }
-
-  /** Tells those who listen what has come; many messages are told as a number. */
-  announce(item) {
-    this.heard.push(item);
-    this.speaking ??= setTimeout(() => {
-      const few = this.heard.length < 4;
-      const texts = this.heard.slice(0, 3).map(({ from, headers, data }) => `${from}: ${headers.title} ${line(data, 300)}`);
-      this.app.tell(few ? texts.join(". ") : `${this.heard.length} new messages`);
-      this.heard = [];
-      this.speaking = undefined;
-    }, 1000);
-  }
 }
-
-/** Messages that wait for their time, below a rule. */
-export const scheduled = (list, isOwn, change, cancel) => (list.length ? [
-  el("li", { class: "rule" }, ["span", {}, list.length > MAX_SCHEDULED ? `Later: ${MAX_SCHEDULED} of ${list.length}, /schedules lists more` : "Later"]),
-  ...list.toSorted((a, b) => isOwn(b) - isOwn(a)).slice(0, MAX_SCHEDULED).map((one) => el("li", { class: "msg later", tabindex: "-1" },
-    ["span", { class: "who" }, one.from], icon("clock", "Scheduled", "mark"),
-    ["div", { class: "what" }, line(sanitize(one).data, 200), isOwn(one) && ["span", { class: "doing" },
-      ["button", { class: "quiet", onclick: () => change(one) }, "Change"],
-      ["button", { class: "quiet", onclick: () => cancel(one) }, "Cancel"]]],
-    ["time", { datetime: one.at }, clock(one.at)])),
-] : []);

@@ -1,144 +1,188 @@
-// One message as a row of the conversation: who, a sign, what, when. Title, priority, tags, pictures, files and actions come
-// from its headers, which sanitize.js has parsed. Rendering requests nothing but files that were uploaded to this hub.
+// Renders one row of the message list: the sender, a status icon, the content and the time.
 
-import { actionButtons } from "./action-buttons.js";
-import { el, icon, nodes } from "../../lib/dom.js";
-import { signs } from "../../lib/emoji.js";
-import { anywhere, link, markdown, marked, plain, word } from "../../lib/markdown.js";
-import { MAX_TEXT, sanitizePayload, uploadPath } from "../../lib/sanitize.js";
-import { columns } from "../../core/conversations.js";
-import { bytes, clock, line, moment, truncate } from "../../lib/text.js";
+/** @import { ReadonlyState } from "../../core/app.js" */
+/** @import { Message } from "../../core/conversations.js" */
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { DeepReadonly } from "../../lib/types.js" */
+/** @import { ItemRow } from "./layout.js" */
 
-/** Characters of a message that is not folded: about ten lines, also on a phone. */
-const long = () => (innerWidth < 704 ? 400 : 1000);
-const ROWS = 100; // of an answer that is a list
-const MAX_COLUMNS = 16;
-const MAX_CELL = 500; // characters
-/** Size of the largest message that "unfold all" applies to, in characters. Larger ones unfold one at a time. */
-const MAX_UNFOLD_ALL = 8192;
-/** Pixels of the largest image that is decoded: a phone's photo. A small file can expand to gigabytes. */
-const MAX_PIXELS = 52e6;
-const DETAILS = ["port", "duration_s"]; // which make it too wide, and tell people nothing more
-export const SIGNS = { 4: ["high", "High priority"], 5: ["max", "Highest priority"] };
+import { isAnonymous, kindOf } from "../../core/names.js";
+import { classNames, el, icon, linkButton } from "../../lib/dom.js";
+import { parseTags } from "../../lib/emoji.js";
+import { formatDateTime, formatTime } from "../../lib/format.js";
+import {
+  highlight,
+  link,
+  linkify,
+  parseMarkdown,
+  substringPattern,
+  wordPattern,
+} from "../../lib/markdown.js";
+import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
+import { singleLine, truncate } from "../../lib/text.js";
+import { renderActionButtons } from "./action-buttons.js";
+import { renderAttachment } from "./attachment.js";
+import { renderCommandOutput, renderKeyValues } from "./command-output.js";
+import { columnsOf } from "./layout.js";
 
-/** A picture takes its place when its size is known, so that nothing jumps twice. */
-function picture(url, name, app) {
-  const place = el("div", { class: "file" }, link(url, {}, name));
-  const show = (source, fail) => {
-    const image = el("img", { class: "pic", alt: name, src: source.href });
-    image.onload = () => {
-      if (image.naturalWidth * image.naturalHeight > MAX_PIXELS) return;
-      app.log.steady(() => place.replaceChildren(el(...link(source, {}, image))));
-    };
-    image.onerror = fail;
-  };
-  const load = ({ target }) => show(url, () => target.replaceWith(el("small", {}, "could not be loaded")));
-  const ask = () => url.origin !== location.origin
-    && place.append(" ", el("button", { class: "quiet", onclick: load }, `Show picture from ${url.host}`));
-  // A hub has several names, and the sender may have used another one for it.
-  const path = uploadPath(url);
-  if (path) show(new URL(path, location.origin), ask);
-  else ask();
-  return place;
-}
+/**
+ * @typedef {object} RowOptions
+ * @property {boolean} isExpanded
+ * @property {() => void} onToggleExpanded
+ * @property {(update: () => void) => void} preserveScroll Runs an update that changes the height.
+ */
+/** @typedef {{ blocks: HTMLElement[], isExpandable: boolean }} Body */
 
-function attachment({ url, name, size, isImage }, app) {
-  if (isImage) return picture(url, name, app);
-  return ["p", { class: "file" }, icon("clip"), link(url, {}, name), size && ["small", {}, bytes(size)]];
-}
+/** @type {ReadonlyMap<number, { name: string, label: string }>} */
+export const PRIORITY_ICONS = new Map([
+  [Priority.HIGH, { name: "high", label: "High priority" }],
+  [Priority.MAX, { name: "max", label: "Highest priority" }],
+]);
 
-const row = (entries) => ["dl", { class: "data" }, ...entries.map(([name, value]) =>
-  ["div", {}, ["dt", {}, name], ["dd", {}, value === "" ? "–" : String(value)]])];
+/** Text with more lines is collapsed to {@link COLLAPSED_LINES}. */
+const MAX_LINES = 12;
+const COLLAPSED_LINES = 10;
+const MAX_JSON_PREVIEW_LENGTH = 1000;
+/** JSON beyond this length may not fit on one line. */
+const SHORT_JSON_LENGTH = 80;
+const MAX_PATH_LENGTH = 100;
 
-/** What was said, and whether there is more of it than is shown. */
-function said({ data, headers }, isOpen, own) {
-  if (typeof data !== "string") {
-    if (columns(data)) return [[row(Object.entries(data))], false];
-    if (isOpen) {
-      const indented = JSON.stringify(data, null, 2);
-      return [[["pre", {}, indented.length > MAX_TEXT ? JSON.stringify(data) : indented]], true];
-    }
-    const short = line(data, 1000);
-    return [[["code", { class: "folded" }, short]], short.length > 80];
+/** Returns the number of characters in about ten lines at the current viewport width. */
+const collapsedLength = () => (innerWidth < 704 ? 400 : 1000);
+
+/**
+ * @param {unknown} data
+ * @param {boolean} isExpanded
+ * @returns {Body}
+ */
+function renderJson(data, isExpanded) {
+  if (data && columnsOf(data)) {
+    return { blocks: [renderKeyValues(Object.entries(data))], isExpandable: false };
   }
-  const isLong = data.length > long() || data.split("\n", 13).length > 12;
-  const text = isLong && !isOpen ? `${data.slice(0, long()).split("\n", 10).join("\n")}…` : data;
-  if (text.startsWith("/me ")) return [[["p", { class: "act" }, ...plain(text.slice(4), own)]], isLong];
-  if (data === headers.attachment?.name) return [[], false]; // the file shows its name
-  return [headers.isMarkdown ? markdown(text, own) : text ? [["p", {}, ...plain(text, own)]] : [], isLong];
+  if (isExpanded) {
+    const indented = JSON.stringify(data, null, 2);
+    const text = indented.length > MAX_PAYLOAD_LENGTH ? JSON.stringify(data) : indented;
+    return { blocks: [el("pre", {}, text)], isExpandable: true };
+  }
+  const preview = singleLine(data, MAX_JSON_PREVIEW_LENGTH);
+  const isExpandable = preview.length > SHORT_JSON_LENGTH;
+  return { blocks: [el("code", { class: "collapsed" }, preview)], isExpandable };
 }
 
-/** Formats a value of a reply, which may be another client's payload. */
-function cell(raw, max = MAX_CELL) {
-  const value = sanitizePayload(raw ?? "");
-  if (typeof value === "number") return String(Number(value.toFixed(3)));
-  if (typeof value === "string" && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) && Date.parse(value)) return moment(value);
-  return Array.isArray(value) ? truncate(value.slice(0, max).map((one) => line(one)).join(", "), max) : line(value, max);
+/**
+ * @param {DeepReadonly<Message>} message
+ * @param {boolean} isExpanded
+ * @param {RegExp | undefined} highlightPattern
+ * @returns {Body}
+ */
+function renderBody({ data, headers }, isExpanded, highlightPattern) {
+  if (typeof data !== "string") return renderJson(data, isExpanded);
+
+  const isExpandable =
+    data.length > collapsedLength() || data.split("\n", MAX_LINES + 1).length > MAX_LINES;
+  const text =
+    isExpandable && !isExpanded
+      ? `${data.slice(0, collapsedLength()).split("\n", COLLAPSED_LINES).join("\n")}…`
+      : data;
+  if (text.startsWith("/me ")) {
+    const action = linkify(text.slice("/me ".length), highlightPattern);
+    return { blocks: [el("p", { class: "remark" }, ...action)], isExpandable };
+  }
+  // The attachment already displays its name.
+  if (!text || data === headers.attachment?.name) return { blocks: [], isExpandable: false };
+
+  const blocks = headers.isMarkdown
+    ? parseMarkdown(text, highlightPattern).map((tree) => el(...tree))
+    : [el("p", {}, ...linkify(text, highlightPattern))];
+  return { blocks, isExpandable };
 }
 
-/** What the hub answered to a command: a table for a list, else names and values. */
-function answer({ ok, error }) {
-  if (error) return ["p", { class: "wrong" }, truncate(error, MAX_TEXT)];
-  const isTable = (value) => Array.isArray(value) && value.length > 0 && value.every((one) => one && typeof one === "object");
-  const lists = Object.values(ok).filter(isTable);
-  const facts = Object.entries(ok).filter(([, value]) => !isTable(value)).map(([name, value]) => [name, cell(value, MAX_TEXT)]);
-  const tables = lists.map((list) => {
-    const rows = list.slice(0, ROWS).map((one) =>
-      new Map(Object.entries(one).slice(0, 2 * MAX_COLUMNS).map(([name, value]) => [name, cell(value)])));
-    const isUseful = (name) => !DETAILS.includes(name)
-      && rows.some((one) => one.get(name) && !/^[\da-f]{8}-[\da-f-]{27}$/.test(one.get(name)));
-    const names = [...new Set(rows.flatMap((one) => [...one.keys()]))].filter(isUseful).slice(0, MAX_COLUMNS);
-    return ["div", { class: "wide", tabindex: "0" }, ["table", {},
-      ["thead", {}, ["tr", {}, ...names.map((name) => ["th", {}, line(name, MAX_CELL).replaceAll("_", " ")])]],
-      ["tbody", {}, ...rows.map((one) => ["tr", {}, ...names.map((name) => ["td", {}, one.get(name)])])]],
-      list.length > ROWS && ["p", { class: "act" }, `and ${list.length - ROWS} more`]];
-  });
-  if (!lists.length && !facts.length) return ["p", { class: "act" }, "done"];
-  return ["div", {}, ...tables, facts.length > 0 && row(facts)];
+/**
+ * @param {DeepReadonly<Message>} message
+ * @param {ReadonlyState} state
+ * @param {RowOptions} options
+ * @returns {Child[]}
+ */
+function renderContent(message, { current, search, user }, options) {
+  const { from, channel, delivery, headers } = message;
+  const { title, click, attachment, actions, priority } = headers;
+  const { isExpanded } = options;
+  const highlightPattern = search ? substringPattern(search.query) : wordPattern(user.name);
+  const { blocks, isExpandable } = renderBody(message, isExpanded, highlightPattern);
+  // At the lowest priority, a message with a title collapses to that title.
+  const isCollapsible = priority === Priority.MIN && title !== "";
+  const showsBody = !isCollapsible || isExpanded;
+
+  // Emoji precede the title, or else the first paragraph, or else get their own line.
+  const { emoji, tags } = parseTags(headers.tags);
+  /** @type {Child[]} */
+  const heading = [];
+  if (title) {
+    const label = [emoji, ...highlight(title, highlightPattern)];
+    const props = { class: "title" };
+    heading.push(click ? link(click, props, ...label) : el("span", props, ...label));
+  } else if (emoji && blocks[0] instanceof HTMLParagraphElement) {
+    blocks[0].prepend(emoji);
+  } else if (emoji) {
+    heading.push(emoji);
+  }
+  heading.push(...tags.map((tag) => el("span", { class: "tag" }, tag)));
+
+  return [
+    channel && kindOf(current.key) !== "channel" && el("span", { class: "tag source" }, channel),
+    delivery && el("span", { class: "tag source" }, `/ack ${delivery}`),
+    heading.length > 0 && el("p", {}, ...heading),
+    ...(showsBody ? blocks : []),
+    click &&
+      !title &&
+      el("p", {}, link(click, {}, click.host + truncate(click.pathname, MAX_PATH_LENGTH))),
+    showsBody && attachment && renderAttachment(attachment, options.preserveScroll),
+    showsBody && renderActionButtons(actions, from),
+    (isExpandable || isCollapsible) &&
+      linkButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
+  ];
 }
 
-/** The name of who said something, in the type of people or of programs. */
-export function name(from, app, isShown = true) {
-  const isProgram = app.state.programs.has(from) || /^anon-/.test(from);
-  return ["b", { class: `who ${isProgram ? "bot" : ""} ${isShown ? "" : "vh"}`, title: from }, from];
-}
+/**
+ * @param {ItemRow} row
+ * @param {ReadonlyState} state
+ * @param {RowOptions} options
+ */
+export function renderItem({ item, showsTime, showsSender, repeatsColumns }, state, options) {
+  const time =
+    showsTime &&
+    el("time", { datetime: item.at, title: formatDateTime(item.at) }, formatTime(item.at));
+  if (item.type === "output") {
+    return el(
+      "li",
+      { class: "message", tabindex: -1 },
+      el("b", { class: "sender bot" }, item.command),
+      el("div", { class: "content" }, renderCommandOutput(item)),
+      time,
+    );
+  }
 
-/** A row of `layout` in state.js as an element. */
-export function message({ item, time, name: isNamed, same }, app) {
-  const { headers = {}, from } = item;
-  const urgency = headers.priority;
-  const isOpen = Boolean(item.open) !== Boolean(app.talk.unfolded && !(item.size > MAX_UNFOLD_ALL));
-  const own = app.found ? anywhere(app.found.text) : word(app.state.me.name);
-  const [parts, hasMore] = item.answer ? [[answer(item)], false] : said(item, isOpen, own);
-  const isFolded = urgency === 1 && headers.title && !isOpen;
-  const [emoji, tags] = signs(headers.tags);
-  const heading = headers.title && [emoji, ...marked(headers.title, own)];
-  const isText = parts[0]?.[0] === "p" && !isFolded;
-  if (emoji && !heading && isText) parts[0].splice(2, 0, emoji);
-  const { click, actions = [] } = headers;
-  const unfold = () => {
-    item.open = !item.open;
-    app.refresh();
-  };
-  const sign = SIGNS[urgency];
-  const isForeign = !item.answer && item.channel && app.kind !== "channel";
-  const content = nodes([
-    isForeign && ["span", { class: "tag from" }, item.channel],
-    item.delivery && ["span", { class: "tag from" }, `/ack ${item.delivery}`],
-    (heading || tags.length > 0 || (emoji && !isText)) && ["p", {},
-      !heading && !isText && emoji,
-      heading && (click ? link(click, { class: "title" }, ...heading) : ["span", { class: "title" }, ...heading]),
-      ...tags.map((tag) => ["span", { class: "tag" }, tag])],
-    ...(isFolded ? [] : parts),
-    click && !heading && ["p", {}, link(click, {}, click.host + truncate(click.pathname, 100))],
-    !isFolded && headers.attachment && attachment(headers.attachment, app),
-    !isFolded && actionButtons(actions, from),
-    (hasMore || (urgency === 1 && headers.title)) && ["button", { class: "quiet", onclick: unfold }, isOpen ? "Less" : "More"],
-  ]);
-  const classes = ["msg", sign?.[0], same && "same", !isNamed && "again", item.pending && "pending", urgency < 3 && "low"];
-  return el("li", { class: classes.filter(Boolean).join(" "), tabindex: "-1" },
-    item.answer ? ["b", { class: "who bot" }, item.answer] : name(from, app, isNamed),
-    sign ? icon(sign[0], sign[1], "mark") : item.pending && !app.hub.online && icon("clock", "Waits for the connection", "mark"),
-    ["div", { class: "what" }, ...content],
-    time && ["time", { datetime: item.at, title: moment(item.at) }, clock(item.at)]);
+  const { from, isPending, headers } = item;
+  const priority = PRIORITY_ICONS.get(headers.priority);
+  const isBot = state.bots.has(from) || isAnonymous(from);
+  const isQueued = isPending && !state.connection.isOnline;
+  const rowClass = classNames(
+    "message",
+    priority?.name,
+    headers.priority < Priority.DEFAULT && "low",
+    isPending && "pending",
+    !showsSender && "continuation",
+    repeatsColumns && "same-columns",
+  );
+  const senderClass = classNames("sender", isBot && "bot", !showsSender && "visually-hidden");
+  return el(
+    "li",
+    { class: rowClass, tabindex: -1 },
+    el("b", { class: senderClass, title: from }, from),
+    priority
+      ? icon(priority.name, priority.label, "status-icon")
+      : isQueued && icon("clock", "Waiting for connection", "status-icon"),
+    el("div", { class: "content" }, ...renderContent(item, state, options)),
+    time,
+  );
 }

@@ -1,0 +1,95 @@
+// Wires the connection, the store and the controllers together, and defines their interface to the
+// views.
+
+/** @import { DeepReadonly } from "../lib/types.js" */
+/** @import { On, State } from "./store.js" */
+
+import { Connection } from "./connection.js";
+import { DashboardController } from "./controllers/dashboard.js";
+import { MessageController } from "./controllers/messages.js";
+import { NavigationController } from "./controllers/navigation.js";
+import { SessionController } from "./controllers/session.js";
+import { SlashCommandController } from "./controllers/slash-commands.js";
+import { SubscriptionController } from "./controllers/subscriptions.js";
+import { loadSnapshot } from "./storage.js";
+import { Store } from "./store.js";
+
+/**
+ * The controller methods that views may call.
+ * @typedef {object} Actions
+ * @property {Pick<SessionController,
+ *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences">} session
+ * @property {Pick<NavigationController,
+ *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "leave" | "toggleMute"
+ *   | "toggleExpanded" | "search" | "markReadIfViewing">} navigation
+ * @property {Pick<SubscriptionController, "loadOlder" | "refreshDetails" | "refreshNames">
+ *   } subscriptions
+ * @property {Pick<MessageController,
+ *   "setDraft" | "send" | "schedule" | "cancelScheduled" | "sendFiles" | "requireOnline">} messages
+ * @property {Pick<SlashCommandController, "run">} commands
+ * @property {Omit<DashboardController, "refresh">} dashboard
+ */
+/** @typedef {DeepReadonly<State>} ReadonlyState */
+/**
+ * Everything that a view can access.
+ * @typedef {Readonly<{ state: ReadonlyState, actions: Readonly<Actions>, on: On }>} ViewContext
+ */
+
+const DETAILS_POLL_INTERVAL_MS = 10_000;
+
+/**
+ * Creates the application. Call `start` once the views have subscribed to its events.
+ * @param {() => boolean} isScrolledToEnd Whether the message list shows the newest message.
+ * @returns {{ context: ViewContext, start: () => void }}
+ */
+export function createApp(isScrolledToEnd) {
+  /** @type {Connection} */
+  const connection = new Connection(`${location.origin.replace(/^http/, "ws")}/v1/connect`, {
+    handshake: (request) => session.handshake(request),
+    onReady() {
+      if (store.state.page === "dashboard") dashboard.refresh();
+      subscriptions.refreshDetails();
+      subscriptions.refreshNames();
+    },
+    onEvent(event, size) {
+      messages.handleEvent(event, size);
+      session.handleEvent(event);
+      store.notify();
+    },
+    onStatusChange: () => store.notify(),
+  });
+
+  const snapshot = loadSnapshot();
+  const store = new Store(snapshot, connection);
+  const dashboard = new DashboardController(store, connection);
+  const subscriptions = new SubscriptionController(store, connection);
+  const navigation = new NavigationController(store, connection, subscriptions, isScrolledToEnd);
+  const session = new SessionController(store, connection, subscriptions, navigation);
+  const messages = new MessageController(store, connection, subscriptions, navigation);
+  const commands = new SlashCommandController(store, connection, {
+    session,
+    navigation,
+    subscriptions,
+    messages,
+  });
+
+  function start() {
+    store.on("route", () => {
+      if (store.state.page === "dashboard") dashboard.refresh();
+    });
+    addEventListener("popstate", () => navigation.route());
+    addEventListener("focus", () => navigation.markReadIfViewing());
+    addEventListener("pagehide", () => store.save());
+    document.addEventListener("visibilitychange", () => navigation.markReadIfViewing());
+    setInterval(() => {
+      if (!document.hidden) subscriptions.refreshDetails();
+    }, DETAILS_POLL_INTERVAL_MS);
+
+    for (const message of snapshot.unsent) messages.resend(message);
+    navigation.route();
+    connection.connect();
+  }
+
+  const actions = { session, navigation, subscriptions, messages, commands, dashboard };
+  return { context: { state: store.state, actions, on: store.on }, start };
+}

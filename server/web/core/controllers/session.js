@@ -1,0 +1,234 @@
+// The handshake, login and logout, and the user's own settings.
+//
+// Passwords are never stored. They are exchanged for a token, which the browser discards with the
+// tab unless the user chooses to stay logged in.
+
+/** @import { Connection } from "../connection.js" */
+/** @import { Credentials, HubEvent, Request } from "../protocol.js" */
+/** @import { Preferences } from "../storage.js" */
+/** @import { Store } from "../store.js" */
+/** @import { NavigationController } from "./navigation.js" */
+/** @import { SubscriptionController } from "./subscriptions.js" */
+
+import { errorMessage } from "../../lib/format.js";
+import { DISCONNECTED, hasCode } from "../connection.js";
+import { CLIENT_NAME } from "../names.js";
+import { saveTabToken } from "../storage.js";
+
+export class SessionController {
+  #store;
+  #connection;
+  #subscriptions;
+  #navigation;
+
+  /**
+   * @param {Store} store
+   * @param {Connection} connection
+   * @param {SubscriptionController} subscriptions
+   * @param {NavigationController} navigation
+   */
+  constructor(store, connection, subscriptions, navigation) {
+    this.#store = store;
+    this.#connection = connection;
+    this.#subscriptions = subscriptions;
+    this.#navigation = navigation;
+  }
+
+  /**
+   * Authenticates a new connection and restores its subscriptions. If the hub requires a login,
+   * shows the login form and throws.
+   * @param {Request} request
+   */
+  async handshake(request) {
+    const { state } = this.#store;
+    state.error = null;
+    const { name, account, server, servers } = await this.#hello(request);
+    Object.assign(state.user, { account, server });
+    state.serverAddresses = servers;
+    // Anonymous names are saved too, so that earlier messages still count as the user's own.
+    this.setName(name);
+
+    if (account) {
+      const access = await request("access", { who: account }).catch(() => null);
+      state.isAdmin = access?.accounts?.[0]?.role === "admin";
+    } else {
+      // Only the operator token has no account.
+      state.isAdmin = state.hasToken;
+    }
+
+    if (this.#store.credentials.password) {
+      await this.#exchangePassword(request).catch((error) => {
+        if (hasCode(error, "not-allowed")) {
+          this.promptLogin(`${account} has no permissions yet. Ask an admin for access.`);
+        } else if (!hasCode(error, DISCONNECTED)) {
+          this.promptLogin(errorMessage(error));
+        }
+        throw error;
+      });
+    }
+    if (!state.commands.length) state.commands = (await request("help")).commands;
+
+    const hasAccess = await this.#resubscribe(request);
+    if (!account && !hasAccess) {
+      this.promptLogin();
+      throw new Error("login required");
+    }
+    this.#store.emit("hideLogin");
+  }
+
+  /**
+   * Reacts to the loss of permissions or credentials.
+   * @param {HubEvent} event
+   */
+  handleEvent(event) {
+    const store = this.#store;
+    if (event.event === "closing" && event.code === "not-allowed") {
+      store.credentials = {};
+      store.savedSession.name = undefined;
+      store.setError(event.message);
+    } else if (event.event === "notice" && event.channel) {
+      // A subscription was revoked, perhaps because the hub's first account was created. A new
+      // handshake determines whether a login is now required.
+      if (!store.state.hasToken && store.state.connection.isOnline) this.#connection.connect();
+    }
+  }
+
+  promptLogin(error = "") {
+    this.#store.emit("showLogin", error);
+  }
+
+  /**
+   * Reconnects with new credentials.
+   * @param {Credentials} credentials
+   */
+  logIn(credentials) {
+    this.#store.credentials = credentials;
+    this.#store.savedSession.name = undefined;
+    if (credentials.token) this.#saveToken(credentials.token);
+    this.#connection.connect();
+  }
+
+  /** Revokes the token, deletes all saved data and reloads the page. */
+  async logOut() {
+    const { token } = this.#store.credentials;
+    await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
+    this.#connection.disconnect();
+    this.#store.clearSaved();
+    location.assign("/");
+  }
+
+  /**
+   * Requests a new client name from the hub.
+   * @param {string} name
+   */
+  async rename(name) {
+    this.setName((await this.#connection.request("name", { name })).name);
+  }
+
+  /**
+   * Records a client name that the hub has accepted.
+   * @param {string} name
+   */
+  setName(name) {
+    this.#store.state.user.name = name;
+    this.#store.savedSession.name = name;
+    this.#store.notify();
+  }
+
+  /**
+   * @param {string} currentPassword
+   * @param {string} newPassword
+   */
+  async changePassword(currentPassword, newPassword) {
+    const { request } = this.#connection;
+    // A token is not allowed to change the password, so log in with the current password first.
+    const name = this.#store.state.user.account;
+    await request("login", { name, password: currentPassword }).catch((error) => {
+      throw hasCode(error, "not-allowed") ? new Error("The current password is incorrect.") : error;
+    });
+    await request("password", { password: newPassword }).catch((error) => {
+      // Reconnecting reverts to the token.
+      this.#connection.connect();
+      throw error;
+    });
+    // The change has revoked this session's token.
+    await this.#exchangePassword(request);
+  }
+
+  /** @param {Partial<Preferences>} changes */
+  setPreferences(changes) {
+    Object.assign(this.#store.state.preferences, changes);
+    this.#store.notify();
+    this.#store.save();
+  }
+
+  /**
+   * Sends `hello` with the saved name, or without it if the name is taken.
+   * @param {Request} request
+   */
+  async #hello(request) {
+    const store = this.#store;
+    /** @param {string} [name] */
+    const hello = (name) =>
+      request("hello", { client: CLIENT_NAME, ids: true, name, ...store.credentials });
+    try {
+      return await hello(store.savedSession.name).catch((error) => {
+        if (!hasCode(error, "name-taken")) throw error;
+        store.setError(errorMessage(error));
+        return hello();
+      });
+    } catch (error) {
+      if (hasCode(error, "not-allowed") && store.state.hasToken) this.#saveToken(undefined);
+      if (!hasCode(error, DISCONNECTED)) this.promptLogin(errorMessage(error));
+      throw error;
+    }
+  }
+
+  /**
+   * Subscribes to all conversations. Returns whether the hub permitted at least one request.
+   * @param {Request} request
+   */
+  async #resubscribe(request) {
+    const { state } = this.#store;
+    const { lostAt } = state.connection;
+    const offlineSeconds = lostAt ? (Date.now() - lostAt) / 1000 : 0;
+    const results = await Promise.all(
+      [...state.conversations.values()].map((conversation) =>
+        this.#subscriptions.subscribe(conversation, request, offlineSeconds),
+      ),
+    );
+    if (!state.current.key) results.push(await this.#navigation.loadStartPage(request));
+    if (results.includes("accepted")) return true;
+    if (results.includes("rejected")) return false;
+
+    // Direct conversations need no subscription, so probe with another command.
+    return request("channels").then(
+      () => true,
+      (error) => !hasCode(error, "not-allowed"),
+    );
+  }
+
+  /**
+   * Creates a token on a connection that logged in with a password, and discards the password.
+   * @param {Request} request
+   */
+  async #exchangePassword(request) {
+    const { user, preferences } = this.#store.state;
+    preferences.lastAccount = user.account ?? "";
+    const { token } = await request("token", {
+      action: "create",
+      of: user.account,
+      label: "web client",
+      expires: preferences.stayLoggedIn ? "90d" : "1d",
+    });
+    this.#store.credentials = { token };
+    this.#saveToken(token);
+  }
+
+  /** @param {string | undefined} token */
+  #saveToken(token) {
+    const { stayLoggedIn } = this.#store.state.preferences;
+    this.#store.savedSession.token = stayLoggedIn ? token : undefined;
+    saveTabToken(stayLoggedIn ? undefined : token);
+  }
+}

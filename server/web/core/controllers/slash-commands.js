@@ -1,0 +1,140 @@
+// Runs the slash commands that the user enters in the composer.
+
+/** @import { Connection } from "../connection.js" */
+/** @import { CommandOutput } from "../conversations.js" */
+/** @import { Commands, Credentials, SubscribeArgs } from "../protocol.js" */
+/** @import { Store } from "../store.js" */
+/** @import { MessageController } from "./messages.js" */
+/** @import { NavigationController } from "./navigation.js" */
+/** @import { SessionController } from "./session.js" */
+/** @import { SubscriptionController } from "./subscriptions.js" */
+
+import { errorMessage } from "../../lib/format.js";
+import { describeMissingArgument, parseCommand, unquote } from "../command-parser.js";
+import { hasCode } from "../connection.js";
+import { channelArgument, channelKey, kindOf } from "../names.js";
+
+/**
+ * @typedef {object} Controllers
+ * @property {SessionController} session
+ * @property {NavigationController} navigation
+ * @property {SubscriptionController} subscriptions
+ * @property {MessageController} messages
+ */
+
+/**
+ * Converts user input to a conversation key. A leading `#` is optional, except before `@`.
+ * @param {string} text
+ */
+const toKey = (text) => text.replace(/^#(?!@)/, "");
+
+export class SlashCommandController {
+  #store;
+  #connection;
+  #controllers;
+
+  /**
+   * @param {Store} store
+   * @param {Connection} connection
+   * @param {Controllers} controllers
+   */
+  constructor(store, connection, controllers) {
+    this.#store = store;
+    this.#connection = connection;
+    this.#controllers = controllers;
+  }
+
+  /**
+   * Runs a command. On failure, displays the error and restores the line to the draft.
+   * @param {string} line The input without its leading slash.
+   */
+  async run(line) {
+    const [verb = "", ...words] = line.split(" ");
+    const text = words.join(" ").trim();
+    if (this.#runLocal(verb, text)) return;
+    try {
+      await this.#runOnHub(line, verb, text);
+    } catch (error) {
+      this.#addOutput({ command: verb, error: errorMessage(error) });
+      this.#controllers.messages.restoreDraft(this.#store.state.current, `/${line}`);
+    }
+  }
+
+  /**
+   * Returns whether `verb` was handled by the client.
+   * @param {string} verb
+   * @param {string} text The arguments.
+   */
+  #runLocal(verb, text) {
+    const store = this.#store;
+    const { navigation, session } = this.#controllers;
+    if ((verb === "query" || verb === "dm") && text) navigation.open(`@${text.replace(/^@/, "")}`);
+    else if (verb === "go" && text) navigation.open(toKey(unquote(text)));
+    else if (verb === "mute") navigation.toggleMute();
+    else if (verb === "away") this.run(`welcome ${text}`);
+    else if (verb === "search") store.emit("showSearch", text);
+    else if (verb === "keys") store.emit("showSettings", "shortcuts");
+    else if (verb === "password" && store.state.user.account)
+      store.emit("showSettings", "password");
+    else if (verb === "password") session.promptLogin();
+    else return false;
+    return true;
+  }
+
+  /**
+   * @param {string} line
+   * @param {string} verb The first word of `line`.
+   * @param {string} text The rest of `line`.
+   */
+  async #runOnHub(line, verb, text) {
+    const { navigation, session, subscriptions } = this.#controllers;
+    const { commands, current } = this.#store.state;
+    const channel = kindOf(current.key) === "channel" ? channelArgument(current.key) : undefined;
+    const { op, args, spec } = parseCommand(line, commands, channel);
+
+    // These commands also change the client's state, so they cannot simply be forwarded.
+    if (op === "subscribe") return this.#subscribe(args);
+    if (op === "login") return session.logIn(/** @type {Credentials} */ (args));
+    if (op === "unsubscribe") {
+      const channels = Array.isArray(args.channels) ? args.channels : [current.key];
+      for (const name of channels) navigation.leave(toKey(name));
+      return;
+    }
+
+    // Without text, `/welcome` clears the away message, whereas its alias `/motd` only queries.
+    if (op === "welcome" && !text && verb !== "motd") args.text = "";
+    const result = await this.#connection.requestUntyped(op, args).catch((error) => {
+      const usage = hasCode(error, "bad-argument") && describeMissingArgument(spec, args);
+      throw usage ? new Error(usage) : error;
+    });
+    if (op === "name" && args.name) {
+      session.setName(/** @type {Commands["name"]["result"]} */ (result).name);
+    } else {
+      this.#addOutput({ command: op, result });
+    }
+    subscriptions.refreshDetails();
+  }
+
+  /** @param {SubscribeArgs} args */
+  async #subscribe({ channels = [], since, ...group }) {
+    const { navigation, subscriptions } = this.#controllers;
+    for (const channel of channels) {
+      const conversation = this.#store.conversations.getOrCreate(
+        channelKey(channel.replace(/^#/, "")),
+      );
+      if (Object.keys(group).length) conversation.group = group;
+      if (since) {
+        conversation.lastId = since;
+        conversation.position = undefined;
+      }
+      await subscriptions.subscribe(conversation);
+      navigation.open(conversation.key);
+    }
+  }
+
+  /** @param {Pick<CommandOutput, "command" | "result" | "error">} output */
+  #addOutput(output) {
+    this.#store.conversations.addOutput(this.#store.state.current, output, Date.now());
+    this.#store.notify();
+  }
+}

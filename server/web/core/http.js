@@ -1,0 +1,40 @@
+// Requests that use the HTTP API instead of the WebSocket.
+
+/** @import { TokenArgs } from "./protocol.js" */
+
+/**
+ * Uploads a file and returns the value for its `attachment` header.
+ * @param {File} file
+ * @param {string} subject The destination: a channel or `person:NAME`.
+ * @param {string} [token]
+ */
+export async function uploadFile(file, subject, token) {
+  const url = `/v1/file?${new URLSearchParams({ for: subject, filename: file.name })}`;
+  const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
+  /** @type {{ attachment?: { url: string }, error?: string }} */
+  const reply = await fetch(url, { method: "PUT", headers, body: file })
+    .then((response) => response.json())
+    .catch(() => ({}));
+  if (!reply.attachment) throw new Error(reply.error ?? "the hub is unreachable");
+  return reply.attachment;
+}
+
+/**
+ * Creates a token with password authentication. Unlike a token that the session creates, it
+ * remains valid after logout.
+ * @param {TokenArgs} args
+ * @param {string} account
+ * @param {string} password
+ */
+export async function createTokenWithPassword(args, account, password) {
+  const utf8 = new TextEncoder().encode(`${account}:${password}`);
+  const response = await fetch("/v1/token", {
+    method: "POST",
+    headers: { Authorization: `Basic ${btoa(String.fromCharCode(...utf8))}` },
+    body: JSON.stringify({ action: "create", ...args }),
+  });
+  /** @type {{ token?: string, error?: string }} */
+  const reply = await response.json();
+  if (!response.ok) throw new Error(reply.error);
+  return reply;
+}

@@ -1,0 +1,79 @@
+// Conversation keys, their URLs, and conventions for client names.
+//
+// A conversation's key is a channel name, a pattern, or `@` followed by a user name. The empty key
+// identifies the start page.
+
+/** @import { ClientInfo } from "./protocol.js" */
+
+import { singleLine } from "../lib/text.js";
+
+/** The program name that the web client sends in `hello`. */
+export const CLIENT_NAME = "hubbub web";
+
+/** Longer than any valid name. */
+const MAX_KEY_LENGTH = 2100;
+/** Top-level paths that the server does not treat as channels. */
+const RESERVED_PATHS = ["v1", "static", "file", "metrics", "openapi.json"];
+
+/** @param {string} key */
+export function kindOf(key) {
+  if (key.startsWith("@")) return "direct";
+  return /(^|\.)(\*(\.|$)|>$)/.test(key) ? "pattern" : "channel";
+}
+
+/**
+ * Returns the channel, pattern or user name of a key, or the start page's title.
+ * @param {string} key
+ */
+export const nameOf = (key) => key.replace(/^[#@]/, "") || "Channels";
+
+/**
+ * Returns the key of a channel. A leading `@` is escaped with `#`, which the hub ignores.
+ * @param {string} channel
+ */
+export const channelKey = (channel) => (channel.startsWith("@") ? `#${channel}` : channel);
+
+/**
+ * Returns a key as the `channel` argument of a command.
+ * @param {string} key
+ */
+export const channelArgument = (key) => `#${nameOf(key)}`;
+
+/**
+ * Returns the URL of a conversation: `/ops`, or `/#%40bob` if the key is not a safe path.
+ * @param {string} key
+ */
+export function urlOf(key) {
+  const isSafePath = /^[\p{L}\p{N}_~.:=+-]*$/u.test(key) && !RESERVED_PATHS.includes(key);
+  return isSafePath ? `/${key}` : `/#${encodeURIComponent(key)}`;
+}
+
+/**
+ * Returns the key in a URL, or the empty key if the URL is malformed.
+ * @param {{ hash: string, pathname: string }} url
+ */
+export function keyFromUrl({ hash, pathname }) {
+  try {
+    // A dot within a token remains %2E in the channel name.
+    const encoded = (hash.slice(1) || pathname.slice(1)).replace(/%(?=2E)/g, "%25");
+    return singleLine(decodeURIComponent(encoded), MAX_KEY_LENGTH).toWellFormed().normalize();
+  } catch {
+    return "";
+  }
+}
+
+/**
+ * Whether the hub generated this client name.
+ * @param {string} name
+ */
+export const isAnonymous = (name) => name.startsWith("anon-");
+
+/**
+ * Guesses whether a client is automated. Web clients count as users, and so do named terminal and
+ * text protocol clients.
+ * @param {Readonly<Pick<ClientInfo, "name" | "client" | "encoding">>} info
+ */
+export function isBot({ name, client, encoding }) {
+  if (client === CLIENT_NAME) return false;
+  return isAnonymous(name) || !(client?.startsWith("hubbub ") || encoding === "text");
+}

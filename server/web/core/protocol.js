@@ -1,0 +1,165 @@
+// Types for the parts of the JSON protocol that the client uses. This module has no runtime code.
+//
+// See docs/reference/protocol.md. Timestamps are ISO 8601 strings.
+
+/** @typedef {{ code: string, message: string }} ErrorBody */
+/** @typedef {{ re: number, ok?: unknown, error?: ErrorBody }} Reply `re` is the command's ID. */
+
+/**
+ * A message before sanitization. The sender controls `data` and `headers`.
+ * @typedef {object} WireMessage
+ * @property {string} id
+ * @property {string} from
+ * @property {string} at
+ * @property {unknown} data
+ * @property {Record<string, string>} [headers]
+ * @property {string} [channel]
+ * @property {string} [delivery] The ID that acknowledges a work queue job.
+ */
+
+// Events
+
+/**
+ * `seq` counts per channel and `origin`. `via` is the pattern that matched.
+ * @typedef {WireMessage & {
+ *   event: "message", channel: string, origin: string, seq: number, via?: string
+ * }} ChannelMessageEvent
+ */
+/**
+ * @typedef {{
+ *   event: "direct", id?: string, from: string, origin: string, at: string, data: unknown
+ * }} DirectMessageEvent
+ */
+/**
+ * @typedef {{
+ *   event: "request", request_id: string, service: string, from: string, data: unknown
+ * }} RequestEvent
+ */
+/** @typedef {{ event: "notice", code: string, message: string, channel?: string }} NoticeEvent */
+/** @typedef {ErrorBody & { event: "closing", retry_ms?: number | null }} ClosingEvent */
+/**
+ * @typedef {ChannelMessageEvent | DirectMessageEvent | RequestEvent | NoticeEvent | ClosingEvent
+ * } HubEvent
+ */
+
+// Records in replies
+
+/**
+ * @typedef {object} CommandSpec
+ * @property {string} name
+ * @property {string[]} aliases
+ * @property {string} usage
+ * @property {string} about
+ * @property {string[]} arguments The JSON keys.
+ */
+/**
+ * @typedef {object} ClientInfo
+ * @property {string} client_id
+ * @property {string} name
+ * @property {string} server
+ * @property {string} ip
+ * @property {string} encoding
+ * @property {string[]} channels
+ * @property {number} duration_s
+ * @property {string | null} welcome The away message.
+ * @property {string} [client] The program name from `hello`.
+ * @property {string} [closed_at]
+ * @property {string} [reason] Why the connection closed. Starts with the error code, if any.
+ */
+/** @typedef {{ name: string, topic: string, subscribers: number, messages: number }} ChannelInfo */
+/**
+ * @typedef {object} ServerInfo
+ * @property {string} id
+ * @property {string} name
+ * @property {string} state
+ * @property {number} load From 0 to 1.
+ * @property {number} clients
+ * @property {number} channels
+ * @property {number} uptime_s
+ * @property {boolean} [self] Whether the client is connected to this server.
+ */
+/** @typedef {{ name: string, role: string, password: boolean }} AccountInfo */
+/**
+ * @typedef {object} TokenInfo
+ * @property {string} id
+ * @property {string} account
+ * @property {string | null} [label]
+ * @property {string[] | null} [can] The scopes. Absent if the token has all account permissions.
+ * @property {string | null} [used_at]
+ * @property {string | null} [expires_at]
+ */
+/** @typedef {{ who: string, subject: string, access: string }} Rule */
+/** @typedef {{ whom: string, reason: string, until?: string | null }} Ban */
+/**
+ * @typedef {object} AccessInfo
+ * @property {AccountInfo[]} accounts
+ * @property {TokenInfo[]} tokens
+ * @property {Rule[]} rules
+ * @property {Ban[]} [bans]
+ */
+/** @typedef {{ allowed: boolean, why: string }} AccessDecision */
+
+// Commands
+
+/** @typedef {{ name?: string, password?: string, token?: string }} Credentials */
+/**
+ * @typedef {{
+ *   group?: string, ack?: boolean, in_flight?: number, wait?: string, attempts?: number
+ * }} GroupOptions
+ */
+/** @typedef {GroupOptions & { channels?: string[], since?: string }} SubscribeArgs */
+/** @typedef {{ data: string, headers?: Record<string, string> }} Content */
+/** @typedef {{ name?: string, password?: string, role?: string, can?: string }} AccountArgs */
+/** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
+/** @typedef {{ who?: string, right?: string, subject?: string }} AccessArgs */
+/** @typedef {{ name: string, server: string, account?: string, servers: string[] }} HelloResult */
+/** @typedef {Record<string, never>} NoArgs */
+
+/**
+ * @template Args
+ * @template [Result=unknown]
+ * @typedef {{ args: Args, result: Result }} Command
+ */
+/**
+ * The arguments and result of each command. The result is `unknown` where the client ignores it.
+ * @typedef {object} Commands
+ * @property {Command<AccessArgs, Partial<AccessInfo & AccessDecision>>} access
+ * @property {Command<AccountArgs & { action: "add" | "change" | "delete" }>} account
+ * @property {Command<Partial<Rule>>} allow
+ * @property {Command<{ schedule_id: string }>} cancel
+ * @property {Command<NoArgs, { channels: ChannelInfo[] }>} channels
+ * @property {Command<{ state?: "closed", limit?: number }, { clients: ClientInfo[] }>} clients
+ * @property {Command<NoArgs>} drain
+ * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
+ * @property {Command<NoArgs, { commands: CommandSpec[] }>} help
+ * @property {Command<
+ *   { channel: string, limit: number }, { messages: WireMessage[], truncated?: boolean }
+ * >} history
+ * @property {Command<{ name: string }>} kick
+ * @property {Command<Credentials>} login
+ * @property {Command<{ to: string, data: string }>} msg
+ * @property {Command<{ name: string }, { name: string }>} name
+ * @property {Command<{ password: string }>} password
+ * @property {Command<NoArgs>} ping
+ * @property {Command<Content & { channel: string }, { id?: string }>} publish
+ * @property {Command<Content & { channel: string, at: string }>} schedule
+ * @property {Command<{ match: string }, { schedules: WireMessage[] }>} schedules
+ * @property {Command<NoArgs, { servers: ServerInfo[] }>} servers
+ * @property {Command<NoArgs, { services: { name: string }[] }>} services
+ * @property {Command<NoArgs, { messages_out: number }>} stats
+ * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
+ * @property {Command<TokenArgs & { action: "create" | "delete" }, { token?: string }>} token
+ * @property {Command<{ channel: string }, { topic: string }>} topic
+ * @property {Command<{ whom: string }>} unban
+ * @property {Command<{ channels: string[] }>} unsubscribe
+ * @property {Command<{ channel: string }, { clients: ClientInfo[] }>} who
+ * @property {Command<{ name: string }, ClientInfo>} whois
+ */
+/** @typedef {keyof Commands} Op */
+/**
+ * Sends a command and resolves to its result.
+ * @typedef {<O extends Op>(op: O, args?: Commands[O]["args"]) => Promise<Commands[O]["result"]>
+ * } Request
+ */
+
+export {};

@@ -1,0 +1,95 @@
+// Reads and writes browser storage. Browsers retain this data across upgrades of the hub, so the
+// format must stay backward compatible.
+
+/** @import { UnsentMessage } from "./connection.js" */
+/** @import { SavedConversation } from "./conversations.js" */
+
+/**
+ * @typedef {object} Preferences
+ * @property {string} theme "light", "dark", or empty to follow the system.
+ * @property {boolean} notify Whether to show desktop notifications.
+ * @property {boolean} showMembers
+ * @property {boolean} stayLoggedIn
+ * @property {string} lastAccount Prefills the login form.
+ */
+/**
+ * The values that the next page load needs to resume the session.
+ * @typedef {object} SavedSession
+ * @property {string} [name] The client name.
+ * @property {string} [token] Present only if the user chose to stay logged in.
+ * @property {string} [currentKey] The key of the open conversation.
+ */
+/**
+ * @typedef {object} Snapshot
+ * @property {Preferences} preferences
+ * @property {SavedSession} session
+ * @property {SavedConversation[]} conversations
+ * @property {UnsentMessage[]} unsent
+ */
+/**
+ * The JSON in local storage.
+ * @typedef {object} StoredSnapshot
+ * @property {string} [theme]
+ * @property {boolean} [notify]
+ * @property {boolean} [people]
+ * @property {boolean} [stay]
+ * @property {string} [account]
+ * @property {string} [name]
+ * @property {string} [token]
+ * @property {string} [current]
+ * @property {SavedConversation[]} [talks]
+ * @property {UnsentMessage[]} [unsent]
+ */
+
+const SNAPSHOT_KEY = "hubbub";
+const TAB_TOKEN_KEY = "token";
+
+/** @returns {Snapshot} */
+export function loadSnapshot() {
+  /** @type {StoredSnapshot} */
+  const stored = JSON.parse(localStorage.getItem(SNAPSHOT_KEY) ?? "{}");
+  return {
+    preferences: {
+      theme: stored.theme ?? "",
+      notify: stored.notify ?? false,
+      showMembers: stored.people ?? true,
+      stayLoggedIn: stored.stay ?? false,
+      lastAccount: stored.account ?? "",
+    },
+    session: { name: stored.name, token: stored.token, currentKey: stored.current },
+    conversations: stored.talks ?? [],
+    unsent: stored.unsent ?? [],
+  };
+}
+
+/** @param {Snapshot} snapshot */
+export function saveSnapshot({ preferences, session, conversations, unsent }) {
+  /** @type {StoredSnapshot} */
+  const stored = {
+    theme: preferences.theme,
+    notify: preferences.notify,
+    people: preferences.showMembers,
+    stay: preferences.stayLoggedIn,
+    account: preferences.lastAccount,
+    name: session.name,
+    token: session.token,
+    current: session.currentKey,
+    talks: conversations,
+    unsent,
+  };
+  localStorage.setItem(SNAPSHOT_KEY, JSON.stringify(stored));
+}
+
+/** Returns the token of a login that lasts only as long as this tab. */
+export const loadTabToken = () => sessionStorage.getItem(TAB_TOKEN_KEY) ?? undefined;
+
+/** @param {string | undefined} token */
+export function saveTabToken(token) {
+  if (token) sessionStorage.setItem(TAB_TOKEN_KEY, token);
+  else sessionStorage.removeItem(TAB_TOKEN_KEY);
+}
+
+export function clearStorage() {
+  localStorage.removeItem(SNAPSHOT_KEY);
+  sessionStorage.clear();
+}

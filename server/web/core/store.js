@@ -1,0 +1,174 @@
+// The application state, its persistence, and the events that views subscribe to.
+//
+// Only controllers have access to the store. Views receive a read-only `State` and call actions.
+
+/** @import { Connection, ConnectionStatus } from "./connection.js" */
+/** @import { DashboardData } from "./controllers/dashboard.js" */
+/** @import { Conversation, Message, User } from "./conversations.js" */
+/** @import { ChannelInfo, ClientInfo, CommandSpec } from "./protocol.js" */
+/** @import { Credentials, WireMessage } from "./protocol.js" */
+/** @import { Preferences, Snapshot } from "./storage.js" */
+/** @import { DeepReadonly } from "../lib/types.js" */
+
+import { Conversations, createConversation } from "./conversations.js";
+import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
+
+/**
+ * @typedef {object} State
+ * @property {ConnectionStatus} connection
+ * @property {User} user
+ * @property {boolean} isAdmin
+ * @property {boolean} hasToken Whether the session is authenticated with a token.
+ * @property {string[] | null} serverAddresses `null` until the first handshake.
+ * @property {Preferences} preferences
+ * @property {"conversation" | "sidebar" | "dashboard"} page On wide screens, "sidebar" looks the
+ *   same as "conversation".
+ * @property {Map<string, Conversation>} conversations By key.
+ * @property {Conversation} current The open conversation. Its key is empty on the start page.
+ * @property {ClientInfo[]} members The clients in the current conversation.
+ * @property {WireMessage[]} scheduled The scheduled messages of the current conversation.
+ * @property {{ query: string, items: Message[] } | null} search
+ * @property {string | null} error The error that is displayed above the composer.
+ * @property {Set<string>} bots The names of senders that appear to be automated.
+ * @property {CommandSpec[]} commands
+ * @property {{ channels: string[], users: string[], services: string[] }} knownNames Used for
+ *   completion and in the switcher.
+ * @property {ChannelInfo[] | null} availableChannels The channels listed on the start page.
+ * @property {DashboardData | null} dashboard
+ */
+/** @typedef {"general" | "shortcuts" | "password"} SettingsPanel */
+/**
+ * The store's events and their arguments. Listeners run synchronously.
+ * @typedef {object} Events
+ * @property {[]} change The state changed and must be rendered.
+ * @property {[]} route The URL changed and `page` was updated.
+ * @property {[]} switchConversation `current` changed.
+ * @property {[]} openConversation The user opened a conversation with a command or shortcut.
+ * @property {[]} restoreDraft Unsent text was returned to the current draft.
+ * @property {[]} updateDashboard
+ * @property {[message: DeepReadonly<Message>]} message Another client sent a message to `current`.
+ * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message mentions the
+ *   user or has a high priority.
+ * @property {[text: string]} announce Text for screen readers.
+ * @property {[error: string]} showLogin
+ * @property {[]} hideLogin
+ * @property {[query: string]} showSearch
+ * @property {[panel: SettingsPanel]} showSettings
+ */
+/**
+ * Adds a listener for one of the store's events.
+ * @typedef {<E extends keyof Events>(event: E, listener: (...args: Events[E]) => void) => void} On
+ */
+
+const SAVE_DELAY_MS = 300;
+
+export class Store {
+  /** @type {{ [E in keyof Events]?: ((...args: Events[E]) => void)[] }} */
+  #listeners = {};
+  #connection;
+  /** @type {number | undefined} */
+  #saveTimer;
+  #isCleared = false;
+  /** @type {Credentials} */
+  #credentials = {};
+
+  /**
+   * @param {Snapshot} snapshot
+   * @param {Connection} connection
+   */
+  constructor({ preferences, session, conversations }, connection) {
+    this.#connection = connection;
+    this.savedSession = session;
+
+    /** @type {User} */
+    const user = { name: session.name ?? "" };
+    this.conversations = new Conversations(user);
+    this.conversations.restore(conversations);
+
+    /** @type {State} */
+    this.state = {
+      connection: connection.status,
+      user,
+      isAdmin: false,
+      hasToken: false,
+      serverAddresses: null,
+      preferences,
+      page: "conversation",
+      conversations: this.conversations.byKey,
+      current: createConversation(""),
+      members: [],
+      scheduled: [],
+      search: null,
+      error: null,
+      bots: this.conversations.bots,
+      commands: [],
+      knownNames: { channels: [], users: [], services: [] },
+      availableChannels: null,
+      dashboard: null,
+    };
+    this.credentials = { token: session.token ?? loadTabToken() };
+  }
+
+  /** The credentials for the next handshake. They are not part of `state`, which views can read. */
+  get credentials() {
+    return this.#credentials;
+  }
+
+  set credentials(credentials) {
+    this.#credentials = credentials;
+    this.state.hasToken = Boolean(credentials.token);
+  }
+
+  /** @type {On} */
+  on = (event, listener) => {
+    this.#listeners[event] ??= [];
+    this.#listeners[event].push(listener);
+  };
+
+  /**
+   * @template {keyof Events} E
+   * @param {E} event
+   * @param {Events[E]} args
+   */
+  emit(event, ...args) {
+    for (const listener of this.#listeners[event] ?? []) listener(...args);
+  }
+
+  /** Notifies views of a state change and schedules a save. */
+  notify() {
+    this.emit("change");
+    this.scheduleSave();
+  }
+
+  /**
+   * Displays and announces an error, or clears it.
+   * @param {string | null} message
+   */
+  setError(message) {
+    this.state.error = message;
+    if (message) this.emit("announce", message);
+    this.notify();
+  }
+
+  scheduleSave() {
+    this.#saveTimer ??= setTimeout(() => this.save(), SAVE_DELAY_MS);
+  }
+
+  save() {
+    clearTimeout(this.#saveTimer);
+    this.#saveTimer = undefined;
+    if (this.#isCleared) return;
+    saveSnapshot({
+      preferences: this.state.preferences,
+      session: this.savedSession,
+      conversations: this.conversations.serialize(),
+      unsent: this.#connection.unsentMessages(),
+    });
+  }
+
+  /** Deletes all saved data and disables further saves. */
+  clearSaved() {
+    this.#isCleared = true;
+    clearStorage();
+  }
+}

@@ -1,0 +1,87 @@
+// Formats times, durations and numbers for display.
+
+/** @typedef {Date | string | number} Timestamp A date, an ISO 8601 string or Unix milliseconds. */
+
+const LOCALE = "en-GB";
+const DATE_PARTS = /** @type {const} */ ({ weekday: "long", day: "numeric", month: "long" });
+const DATE = new Intl.DateTimeFormat(LOCALE, DATE_PARTS);
+const DATE_WITH_YEAR = new Intl.DateTimeFormat(LOCALE, { ...DATE_PARTS, year: "numeric" });
+const TIME = new Intl.DateTimeFormat(LOCALE, { hour: "2-digit", minute: "2-digit" });
+const NUMBER = new Intl.NumberFormat(LOCALE, { maximumFractionDigits: 1 });
+
+const SECOND = { seconds: 1, symbol: "s", threshold: 0 };
+const DURATION_UNITS = [
+  { seconds: 86_400, symbol: "d", threshold: 1.5 * 86_400 },
+  { seconds: 3600, symbol: "h", threshold: 1.5 * 3600 },
+  { seconds: 60, symbol: "min", threshold: 60 },
+];
+const BYTE_UNITS = ["B", "kB", "MB", "GB", "TB"];
+
+/**
+ * Formats the time of day: "14:03".
+ * @param {Timestamp} timestamp
+ */
+export const formatTime = (timestamp) => TIME.format(new Date(timestamp));
+
+/**
+ * Formats a date: "Friday 20 November". The current year is omitted.
+ * @param {Timestamp} timestamp
+ */
+export function formatDate(timestamp) {
+  const date = new Date(timestamp);
+  return (date.getFullYear() === new Date().getFullYear() ? DATE : DATE_WITH_YEAR).format(date);
+}
+
+/**
+ * Formats a date and time. Today's date is omitted.
+ * @param {Timestamp} timestamp
+ */
+export function formatDateTime(timestamp) {
+  const date = formatDate(timestamp);
+  const time = formatTime(timestamp);
+  return date === formatDate(Date.now()) ? time : `${date}, ${time}`;
+}
+
+/**
+ * Formats a number with at most one decimal place: "12,400" or "0.4".
+ * @param {number} value
+ */
+export const formatNumber = (value) => NUMBER.format(value);
+
+/**
+ * Formats a measurement, with a decimal place only below 10.
+ * @param {number} value
+ */
+export const formatRounded = (value) => formatNumber(value < 10 ? value : Math.round(value));
+
+/**
+ * Formats a duration in a single unit: "41 d", "3 h", "48 min" or "7 s".
+ * @param {number} seconds
+ */
+export function formatDuration(seconds) {
+  const unit = DURATION_UNITS.find(({ threshold }) => seconds >= threshold) ?? SECOND;
+  return `${Math.round(seconds / unit.seconds)} ${unit.symbol}`;
+}
+
+/**
+ * Formats a size in decimal units: "2.4 MB".
+ * @param {number} bytes
+ */
+export function formatBytes(bytes) {
+  const power = Math.min(BYTE_UNITS.length - 1, Math.floor(Math.log10(Math.max(bytes, 1)) / 3));
+  return `${formatNumber(bytes / 1000 ** power)} ${BYTE_UNITS[power]}`;
+}
+
+/**
+ * Formats a count with its noun: "1 message" or "2 messages".
+ * @param {number} count
+ * @param {string} singular
+ */
+export const pluralize = (count, singular, plural = `${singular}s`) =>
+  `${formatNumber(count)} ${count === 1 ? singular : plural}`;
+
+/**
+ * Returns the message of a caught error.
+ * @param {unknown} error
+ */
+export const errorMessage = (error) => (error instanceof Error ? error.message : String(error));

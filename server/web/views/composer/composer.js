@@ -1,0 +1,261 @@
+// The input for messages, slash commands and files.
+
+/** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
+/** @import { Suggestion } from "./completion.js" */
+
+import { escapeCommand } from "../../core/command-parser.js";
+import { isAnonymous, kindOf, nameOf } from "../../core/names.js";
+import { $, $$, el, onEscape, onSubmit, query } from "../../lib/dom.js";
+import { formatDateTime } from "../../lib/format.js";
+import { containsMarkdown } from "../../lib/markdown.js";
+import { Listbox } from "../listbox.js";
+import { announce } from "../notifications.js";
+import { lastWord, suggest } from "./completion.js";
+import { MessageOptions } from "./options.js";
+
+const MAX_SUGGESTIONS = 8;
+/** Eight lines of text. */
+const MAX_HEIGHT_PX = 176;
+/** Commands that may contain a password and are therefore excluded from the input history. */
+const SENSITIVE_COMMAND = /^\/(login|password|account)\b/;
+
+export class Composer {
+  #state;
+  #actions;
+  #form = query(".composer", HTMLFormElement);
+  #input = query(".composer textarea", HTMLTextAreaElement);
+  #options = new MessageOptions(() => this.focus());
+  /** @type {Listbox<Suggestion>} */
+  #suggestions = new Listbox(this.#input, $("#suggestions"), (suggestion) =>
+    this.#complete(suggestion),
+  );
+  /** @type {string[]} Submitted input, oldest first. */
+  #history = [];
+  /** @type {number | null} The recalled entry of `#history`, if any. */
+  #historyIndex = null;
+
+  /** @param {ViewContext} context */
+  constructor({ state, actions, on }) {
+    this.#state = state;
+    this.#actions = actions;
+    on("switchConversation", () => this.#showConversation());
+    on("restoreDraft", () => this.#setText(state.current.draft));
+    on("openConversation", () => {
+      // On touch screens, focusing would open the virtual keyboard.
+      if (matchMedia("(hover: hover)").matches) this.focus();
+    });
+
+    onSubmit(this.#form, () => this.#submit());
+    onEscape(this.#form, (event) => {
+      if (event.defaultPrevented || !this.#options.isOpen) return;
+      event.preventDefault();
+      this.#options.reset();
+      this.focus();
+    });
+    this.#input.oninput = () => this.#onInput();
+    this.#input.onblur = () => this.#suggestions.hide();
+    this.#input.onkeydown = (event) => {
+      if (!event.isComposing && this.#handleKey(event)) event.preventDefault();
+    };
+    addEventListener("resize", () => this.#resize());
+
+    this.#input.onpaste = (event) => this.#onFileTransfer(event, event.clipboardData);
+    $("#conversation").ondragover = (event) => event.preventDefault();
+    $("#conversation").ondrop = (event) => this.#onFileTransfer(event, event.dataTransfer);
+    for (const button of $$(".composer .attach")) button.onclick = () => this.#chooseFiles();
+  }
+
+  focus() {
+    this.#input.focus();
+  }
+
+  /** Shows the user's name, or a button to set one. */
+  render() {
+    const { name } = this.#state.user;
+    const hasName = name !== "" && !isAnonymous(name);
+    const label = $(".composer > .sender");
+    label.textContent = name;
+    label.hidden = !hasName;
+    $("#rename").hidden = hasName;
+    $("#rename").title = `Your current name is ${name}`;
+  }
+
+  /**
+   * Loads a scheduled message for editing.
+   * @param {ReadonlyState["scheduled"][number]} message
+   */
+  editScheduled({ data, headers = {}, at }) {
+    this.#options.load(headers, at);
+    this.#setText(typeof data === "string" ? escapeCommand(data) : JSON.stringify(data));
+    this.focus();
+    announce(`Editing the message scheduled for ${formatDateTime(at)}`);
+  }
+
+  #showConversation() {
+    const { key, draft } = this.#state.current;
+    const isPattern = kindOf(key) === "pattern";
+    this.#form.hidden = !key;
+    // The stylesheet hides the options in direct conversations, which support only plain text.
+    this.#form.dataset.kind = kindOf(key);
+    $(".input-box").hidden = isPattern;
+    $(".read-only-hint").hidden = !isPattern;
+    $(".read-only-hint").textContent = `${nameOf(key)} is a pattern and is read-only.`;
+    this.#input.setAttribute("aria-label", `Message to ${nameOf(key)}`);
+    this.#setText(draft);
+    this.#historyIndex = null;
+  }
+
+  get #textBeforeCursor() {
+    return this.#input.value.slice(0, this.#input.selectionStart);
+  }
+
+  /** @param {string} text */
+  #setText(text) {
+    this.#input.value = text;
+    this.#actions.messages.setDraft(this.#input.value);
+    this.#resize();
+  }
+
+  #onInput() {
+    this.#actions.messages.setDraft(this.#input.value, { clearError: true });
+    this.#resize();
+    this.#showSuggestions(false);
+  }
+
+  #resize() {
+    this.#input.style.height = "";
+    this.#input.style.height = `${Math.min(this.#input.scrollHeight, MAX_HEIGHT_PX)}px`;
+  }
+
+  /** @param {boolean} isExplicit */
+  #showSuggestions(isExplicit) {
+    const text = this.#textBeforeCursor;
+    const suggestions = suggest(this.#state, text, isExplicit);
+    // A lone slash lists every command.
+    this.#suggestions.show(text === "/" ? suggestions : suggestions.slice(0, MAX_SUGGESTIONS));
+    return suggestions;
+  }
+
+  /** @param {Suggestion} suggestion */
+  #complete({ text }) {
+    const end = this.#input.selectionStart;
+    this.#input.setRangeText(text, end - lastWord(this.#textBeforeCursor).length, end, "end");
+    this.#onInput();
+  }
+
+  /**
+   * Returns whether the key was consumed.
+   * @param {KeyboardEvent} event
+   */
+  #handleKey(event) {
+    if (event.key === "Escape") return this.#handleEscape();
+    if (event.shiftKey || event.ctrlKey || event.altKey || event.metaKey) return false;
+
+    // Enter submits a fully typed command, even while it is still being suggested.
+    const value = this.#input.value.trim();
+    const isFullyTyped = this.#suggestions.options.some(({ text }) => text.trim() === value);
+    if (!(event.key === "Enter" && isFullyTyped) && this.#suggestions.handleKey(event)) return true;
+
+    switch (event.key) {
+      case "Enter":
+        this.#submit();
+        return true;
+      case "Tab":
+        return this.#handleTab();
+      case "ArrowUp":
+        return this.#recallPrevious();
+      case "ArrowDown":
+        return this.#recallNext();
+      default:
+        return false;
+    }
+  }
+
+  #handleEscape() {
+    if (this.#suggestions.isOpen) {
+      this.#suggestions.hide();
+      return true;
+    }
+    // The form's own listener closes the options.
+    if (this.#options.isOpen) return false;
+    $$(".message-list .message").at(-1)?.focus();
+    return true;
+  }
+
+  #handleTab() {
+    if (!lastWord(this.#textBeforeCursor)) return false;
+    const [first, second] = this.#showSuggestions(true);
+    if (first && !second) this.#complete(first);
+    return first !== undefined;
+  }
+
+  #recallPrevious() {
+    const isTyping = this.#input.value && this.#historyIndex === null;
+    if (isTyping || !this.#history.length) return false;
+    this.#historyIndex = Math.max(0, (this.#historyIndex ?? this.#history.length) - 1);
+    this.#setText(this.#history[this.#historyIndex] ?? "");
+    return true;
+  }
+
+  #recallNext() {
+    if (this.#historyIndex === null) return false;
+    const text = this.#history[this.#historyIndex + 1];
+    this.#historyIndex = text === undefined ? null : this.#historyIndex + 1;
+    this.#setText(text ?? "");
+    return true;
+  }
+
+  #submit() {
+    const { messages, commands } = this.#actions;
+    const text = this.#input.value.trimEnd();
+    const headers = this.#options.headers();
+    const { time } = this.#options;
+    if (!text && !headers.title) return;
+    const isCommand = /^\/(?!\/|me )/.test(text);
+    // Only ordinary messages can be queued while offline.
+    if ((isCommand || time) && !messages.requireOnline()) return;
+
+    if (!SENSITIVE_COMMAND.test(text)) this.#history.push(text);
+    this.#historyIndex = null;
+    this.#suggestions.hide();
+    this.#clear();
+    if (isCommand) {
+      commands.run(text.slice(1));
+      return;
+    }
+
+    const data = text.replace(/^\/\//, "/");
+    if (containsMarkdown(data)) headers["content-type"] = "text/markdown";
+    const content = { data, headers: Object.keys(headers).length ? headers : undefined };
+    if (time) messages.schedule(content, time);
+    else messages.send(content);
+  }
+
+  #clear() {
+    this.#setText("");
+    this.#options.reset();
+  }
+
+  #chooseFiles() {
+    const picker = el("input", { type: "file", multiple: true });
+    picker.onchange = () => this.#sendFiles([...(picker.files ?? [])]);
+    picker.click();
+  }
+
+  /**
+   * @param {ClipboardEvent | DragEvent} event
+   * @param {DataTransfer | null} transfer
+   */
+  #onFileTransfer(event, transfer) {
+    if (!transfer?.files.length) return;
+    event.preventDefault();
+    this.#sendFiles([...transfer.files]);
+  }
+
+  /** @param {File[]} files */
+  #sendFiles(files) {
+    const caption = { data: this.#input.value.trim(), headers: this.#options.headers() };
+    this.#clear();
+    this.#actions.messages.sendFiles(files, caption);
+  }
+}

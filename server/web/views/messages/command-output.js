@@ -1,0 +1,83 @@
+// Renders the result of a slash command: lists as tables, and other values as key-value pairs.
+
+/** @import { CommandOutput } from "../../core/conversations.js" */
+
+import { el } from "../../lib/dom.js";
+import { formatDateTime } from "../../lib/format.js";
+import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
+import { singleLine, truncate } from "../../lib/text.js";
+
+const MAX_ROWS = 100;
+const MAX_COLUMNS = 16;
+const MAX_CELL_LENGTH = 500;
+/** Omitted to save width, as are columns that contain only UUIDs. */
+const HIDDEN_COLUMNS = ["port", "duration_s"];
+const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
+const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
+
+/** @param {[key: string, value: unknown][]} entries */
+export function renderKeyValues(entries) {
+  const pairs = entries.map(([key, value]) =>
+    el("div", {}, el("dt", {}, key), el("dd", {}, value === "" ? "–" : String(value))),
+  );
+  return el("dl", { class: "key-values" }, ...pairs);
+}
+
+/**
+ * Formats a value from a reply. It is sanitized, because it may be another client's payload.
+ * @param {unknown} untrusted
+ */
+function formatValue(untrusted, maxLength = MAX_CELL_LENGTH) {
+  const value = sanitizePayload(untrusted ?? "");
+  if (typeof value === "number") return String(Number(value.toFixed(3)));
+  if (typeof value === "string" && TIMESTAMP.test(value) && Date.parse(value))
+    return formatDateTime(value);
+  if (!Array.isArray(value)) return singleLine(value, maxLength);
+  const elements = value.slice(0, maxLength).map((element) => singleLine(element));
+  return truncate(elements.join(", "), maxLength);
+}
+
+/**
+ * @param {unknown} value
+ * @returns {value is Record<string, unknown>[]}
+ */
+const isRecordList = (value) => Array.isArray(value) && value.length > 0 && value.every(isObject);
+
+/** @param {Record<string, unknown>[]} records */
+function renderTable(records) {
+  const rows = records.slice(0, MAX_ROWS).map((record) => {
+    const entries = Object.entries(record).slice(0, 2 * MAX_COLUMNS);
+    return new Map(entries.map(([key, value]) => [key, formatValue(value)]));
+  });
+  const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))]
+    .filter((key) => !HIDDEN_COLUMNS.includes(key))
+    .filter((key) => rows.some((row) => row.get(key) && !UUID.test(row.get(key) ?? "")))
+    .slice(0, MAX_COLUMNS);
+
+  const headings = columns.map((key) =>
+    el("th", {}, singleLine(key, MAX_CELL_LENGTH).replaceAll("_", " ")),
+  );
+  const body = rows.map((row) => el("tr", {}, ...columns.map((key) => el("td", {}, row.get(key)))));
+  return el(
+    "div",
+    { class: "table-scroll", tabindex: 0 },
+    el("table", {}, el("thead", {}, el("tr", {}, ...headings)), el("tbody", {}, ...body)),
+    records.length > MAX_ROWS &&
+      el("p", { class: "remark" }, `and ${records.length - MAX_ROWS} more`),
+  );
+}
+
+/** @param {Readonly<CommandOutput>} output */
+export function renderCommandOutput({ result, error }) {
+  if (error) return el("p", { class: "error" }, truncate(error, MAX_PAYLOAD_LENGTH));
+
+  const tables = [];
+  /** @type {[string, string][]} */
+  const pairs = [];
+  for (const [key, value] of Object.entries(result ?? {})) {
+    if (isRecordList(value)) tables.push(renderTable(value));
+    else pairs.push([key, formatValue(value, MAX_PAYLOAD_LENGTH)]);
+  }
+  if (!tables.length && !pairs.length) return el("p", { class: "remark" }, "Done");
+  return el("div", {}, ...tables, pairs.length > 0 && renderKeyValues(pairs));
+}

@@ -1,0 +1,86 @@
+// Renders the scheduled messages at the end of a conversation.
+
+/** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
+/** @import { Composer } from "../composer/composer.js" */
+
+import { el, icon, linkButton } from "../../lib/dom.js";
+import { formatTime } from "../../lib/format.js";
+import { sanitize } from "../../lib/sanitize.js";
+import { singleLine } from "../../lib/text.js";
+
+/** @typedef {ReadonlyState["scheduled"][number]} ScheduledMessage */
+
+/** More rows would push the newest message out of view. */
+const MAX_ROWS = 5;
+const MAX_PREVIEW_LENGTH = 200;
+
+export class ScheduledRows {
+  #state;
+  #actions;
+  #composer;
+  /** @type {readonly ScheduledMessage[] | undefined} */
+  #messages;
+  #signature = "";
+  /** @type {HTMLElement[]} */
+  #rows = [];
+
+  /**
+   * @param {ViewContext} context
+   * @param {Composer} composer
+   */
+  constructor({ state, actions }, composer) {
+    this.#state = state;
+    this.#actions = actions;
+    this.#composer = composer;
+  }
+
+  /** Returns the rows. They are reused until the list changes, which preserves the focus. */
+  render() {
+    const { scheduled } = this.#state;
+    if (scheduled === this.#messages) return this.#rows;
+    this.#messages = scheduled;
+    const signature = JSON.stringify(
+      scheduled.map((message) => [message.id, this.#canEdit(message)]),
+    );
+    if (signature === this.#signature) return this.#rows;
+    this.#signature = signature;
+
+    const { length } = scheduled;
+    const heading =
+      length > MAX_ROWS
+        ? `Scheduled: ${MAX_ROWS} of ${length}. Use /schedules to list more.`
+        : "Scheduled";
+    const rows = scheduled
+      .toSorted((a, b) => Number(this.#canEdit(b)) - Number(this.#canEdit(a)))
+      .slice(0, MAX_ROWS)
+      .map((message) => this.#renderRow(message));
+    this.#rows = length ? [el("li", { class: "divider" }, el("span", {}, heading)), ...rows] : [];
+    return this.#rows;
+  }
+
+  /** @param {ScheduledMessage} message */
+  #canEdit({ from }) {
+    return this.#state.isAdmin || from === this.#state.user.name;
+  }
+
+  /** @param {ScheduledMessage} message */
+  #renderRow(message) {
+    const cancel = () => this.#actions.messages.cancelScheduled(message.id);
+    const edit = () => cancel().then(() => this.#composer.editScheduled(message));
+    const buttons = el(
+      "span",
+      { class: "actions" },
+      linkButton("Edit", edit),
+      linkButton("Cancel", cancel),
+    );
+    const preview = singleLine(sanitize(message).data, MAX_PREVIEW_LENGTH);
+    return el(
+      "li",
+      { class: "message scheduled", tabindex: -1 },
+      el("span", { class: "sender" }, message.from),
+      icon("clock", "Scheduled", "status-icon"),
+      el("div", { class: "content" }, preview, this.#canEdit(message) && buttons),
+      el("time", { datetime: message.at }, formatTime(message.at)),
+    );
+  }
+}

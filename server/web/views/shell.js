@@ -1,0 +1,157 @@
+// The root view. Creates all other views, schedules rendering and handles internal links.
+
+/** @import { ViewContext } from "../core/app.js" */
+
+import { kindOf, nameOf } from "../core/names.js";
+import { $, query } from "../lib/dom.js";
+import { formatNumber, formatTime } from "../lib/format.js";
+import { singleLine } from "../lib/text.js";
+import { Composer } from "./composer/composer.js";
+import { DashboardPage } from "./dashboard/page.js";
+import { LoginForm } from "./login-form.js";
+import { MemberList } from "./member-list.js";
+import { MessageList } from "./messages/message-list.js";
+import { announce, installNotifications } from "./notifications.js";
+import { SearchBar } from "./search.js";
+import { SettingsDialog } from "./settings.js";
+import { installShortcuts } from "./shortcuts.js";
+import { Sidebar } from "./sidebar.js";
+import { Switcher } from "./switcher.js";
+
+/** Hidden tabs get no animation frames, but their title must still show the unread count. */
+const HIDDEN_RENDER_DELAY_MS = 500;
+/** Shorter outages are not displayed. */
+const OFFLINE_GRACE_MS = 300;
+
+export class Shell {
+  #state;
+  #sidebar;
+  #isRenderScheduled = false;
+  #wasOffline = false;
+
+  /** @param {ViewContext} context */
+  constructor(context) {
+    const { state, actions, on } = context;
+    this.#state = state;
+
+    this.composer = new Composer(context);
+    this.search = new SearchBar(context, this.composer);
+    this.messageList = new MessageList(context, this.composer, (id) => {
+      this.search.close();
+      this.messageList.reveal(id);
+    });
+    this.settings = new SettingsDialog(context, this.composer);
+    this.switcher = new Switcher(context, this.settings);
+    this.loginForm = new LoginForm(context, this.composer);
+    this.memberList = new MemberList(context, this.search);
+    this.dashboard = new DashboardPage(context, () => this.#scheduleRender());
+    this.#sidebar = new Sidebar(context, this);
+    installShortcuts(actions, this);
+    installNotifications(context);
+
+    on("change", () => this.#scheduleRender());
+    on("route", () => this.#showPage());
+    $("#mute").onclick = () => actions.navigation.toggleMute();
+    $("#rename").onclick = () => this.settings.open();
+    addEventListener("resize", () => this.#scheduleRender());
+    document.addEventListener("visibilitychange", () => {
+      // A frame that was requested before the tab was hidden does not run.
+      this.#isRenderScheduled = false;
+      this.#scheduleRender();
+    });
+    // Updates the reconnection countdown.
+    setInterval(() => {
+      if (!state.connection.isOnline) this.#scheduleRender();
+    }, 1000);
+
+    document.addEventListener("click", (event) => {
+      const link = event.target instanceof Element && event.target.closest("a[href]:not([target])");
+      const hasModifier = event.ctrlKey || event.metaKey || event.shiftKey;
+      if (!(link instanceof HTMLAnchorElement) || hasModifier) return;
+      event.preventDefault();
+      if (link.hash && link.search) this.dashboard.scrollToSection(link.hash);
+      else actions.navigation.navigate(link.href);
+    });
+  }
+
+  #showPage() {
+    const { page } = this.#state;
+    $(".app").classList.toggle("show-sidebar", page === "sidebar");
+    $("#conversation").hidden = page === "dashboard";
+    $("#dashboard").hidden = page !== "dashboard";
+  }
+
+  #scheduleRender() {
+    if (this.#isRenderScheduled) return;
+    this.#isRenderScheduled = true;
+    const render = () => {
+      this.#isRenderScheduled = false;
+      this.#render();
+    };
+    if (document.hidden) setTimeout(render, HIDDEN_RENDER_DELAY_MS);
+    else requestAnimationFrame(render);
+  }
+
+  #render() {
+    this.#sidebar.render();
+    this.memberList.render();
+    this.composer.render();
+    this.#renderHeader();
+    this.#renderTitle();
+    this.#renderBanner();
+    if (this.#state.page !== "dashboard") this.messageList.render();
+  }
+
+  #renderHeader() {
+    const { key, topic, isLoaded, items, isMuted = false } = this.#state.current;
+    const heading = $("#conversation h1");
+    heading.textContent = nameOf(key);
+    heading.title = nameOf(key);
+
+    const emptyHint = kindOf(key) === "direct" ? "Direct conversation" : "No messages yet";
+    const isEmpty = key && isLoaded && !items.length;
+    $("#topic").textContent = singleLine(topic ?? "") || (isEmpty ? emptyHint : "");
+
+    $("#mute").setAttribute("aria-pressed", String(isMuted));
+    $("#mute").title = `${isMuted ? "Unmute" : "Mute"} (Alt M)`;
+    query("#mute use", SVGElement).setAttribute("href", isMuted ? "#bell-off" : "#bell");
+  }
+
+  /** Shows the number of mentions in the tab's title, or else the number of unread messages. */
+  #renderTitle() {
+    const { conversations, current, page } = this.#state;
+    let mentions = 0;
+    let unread = 0;
+    for (const { key, isMuted, mentionCount, unreadCount } of conversations.values()) {
+      if (isMuted || kindOf(key) === "pattern") continue;
+      mentions += mentionCount;
+      unread += unreadCount;
+    }
+    const badge = mentions || unread ? `(${formatNumber(mentions || unread)}) ` : "";
+    document.title = `${badge}${page === "dashboard" ? "Dashboard" : nameOf(current.key)} · Hubbub`;
+  }
+
+  /** Shows the connection status or the current error above the composer. */
+  #renderBanner() {
+    const { error, current } = this.#state;
+    const offlineText = this.#offlineText();
+    const isOffline = offlineText !== null;
+    if (isOffline !== this.#wasOffline) {
+      announce(isOffline ? "Offline. Messages will be queued." : "Reconnected");
+    }
+    this.#wasOffline = isOffline;
+
+    const text = offlineText ?? error ?? current.error;
+    const label = $(".banner span");
+    $(".banner").hidden = !text;
+    if (text && label.textContent !== text) label.textContent = text;
+  }
+
+  #offlineText() {
+    const { isOnline, lostAt, retryAt } = this.#state.connection;
+    if (isOnline || !lostAt || Date.now() - lostAt <= OFFLINE_GRACE_MS) return null;
+    const seconds = retryAt ? Math.round((retryAt - Date.now()) / 1000) : 0;
+    const retry = seconds > 0 ? `Reconnecting in ${seconds} s` : "Reconnecting";
+    return `Offline since ${formatTime(lostAt)}. ${retry}. Messages will be queued.`;
+  }
+}

@@ -1,0 +1,43 @@
+// Tests that the format in local storage stays backward compatible.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Conversations } from "../../server/web/core/conversations.js";
+import { loadSnapshot, saveSnapshot } from "../../server/web/core/storage.js";
+
+const DIRECT_MESSAGE = {
+  id: "mok3y1c0000",
+  from: "bob",
+  at: "2026-05-01T09:30:00.000Z",
+  data: "hi",
+};
+const STORED = {
+  name: "ann",
+  token: "tk_1",
+  account: "ann",
+  stay: true,
+  theme: "dark",
+  notify: true,
+  people: false,
+  current: "ops",
+  talks: [
+    { key: "ops", read: "Ve5p00000001", muted: true, draft: "later", items: [] },
+    { key: "@bob", read: "", draft: "", isUnopened: true, items: [DIRECT_MESSAGE] },
+  ],
+  unsent: [{ channel: "#ops", data: "queued", once: "1-2-1", at: 1777627800000 }],
+};
+
+test("stored snapshot round-trips unchanged", () => {
+  const storage = new Map([["hubbub", JSON.stringify(STORED)]]);
+  globalThis.localStorage = {
+    getItem: (key) => storage.get(key),
+    setItem: (key, value) => storage.set(key, value),
+  };
+
+  const snapshot = loadSnapshot();
+  const model = new Conversations({ name: "ann" });
+  model.restore(snapshot.conversations);
+  storage.clear();
+  saveSnapshot({ ...snapshot, conversations: model.serialize() });
+  assert.deepEqual(JSON.parse(storage.get("hubbub")), STORED);
+});
