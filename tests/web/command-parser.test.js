@@ -32,6 +32,7 @@ const SPECS = [
     "action name role can password",
   ),
   spec("respond", "REQUEST_ID [TEXT…]", "request_id data error"),
+  spec("schedule", "CHANNEL [key=KEY] WHEN TEXT…", "channel key at data headers reply"),
   spec("ping", "", ""),
 ];
 
@@ -96,6 +97,12 @@ test("options are accepted in any position", () => {
     role: "admin",
     password: "horse battery",
   });
+});
+
+test("schedule key is an option, not a positional argument", () => {
+  const expected = { op: "schedule", channel: "ops", at: "20m", data: "stand up" };
+  assertParses("schedule ops 20m stand up", expected);
+  assertParses("schedule ops key=daily 20m stand up", { ...expected, key: "daily" });
 });
 
 test("keyword arguments are optional", () => {

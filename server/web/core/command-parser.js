@@ -39,6 +39,7 @@ const OPTIONS = [
   "can",
   "expires",
   "for",
+  "key",
 ];
 const NUMERIC_ARGUMENTS = ["limit", "in_flight", "attempts", "deadline_ms"];
 /** Commands that apply to the current channel unless the user names another one with `#`. */
