@@ -12,7 +12,7 @@ CREATE TABLE job (
     owner TEXT,
     channel TEXT,
     created_ms BIGINT NOT NULL,
-    due_ms BIGINT NOT NULL, -- while the job is leased: when the lease expires
+    due_ms BIGINT NOT NULL, -- for a leased job, the lease expiry
     is_leased BOOLEAN NOT NULL DEFAULT false,
     fence BIGINT NOT NULL DEFAULT 0, -- the fencing token of the latest lease
     attempts BIGINT NOT NULL DEFAULT 0,

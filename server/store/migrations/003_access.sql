@@ -1,6 +1,6 @@
 -- Access control and offline direct messages. See store/acl.rs in the server, and src/repository/inbox.rs.
 
--- The case-folded name of every account that ever existed. It stays reserved.
+-- The case-folded name of every account that ever existed. Names remain reserved after deletion.
 CREATE TABLE account_name (
     key TEXT PRIMARY KEY,
     deleted_ms BIGINT -- when an account of this name was last deleted
@@ -23,7 +23,7 @@ CREATE TABLE token (
     hash TEXT NOT NULL, -- the SHA-256 of the secret
     label TEXT NOT NULL,
     expires_ms BIGINT,
-    can TEXT, -- a JSON array of the rules that narrow it
+    can TEXT, -- a JSON array of rules that restrict the token's permissions
     issued_by TEXT, -- a principal, as JSON
     logged_out BOOLEAN NOT NULL,
     created_ms BIGINT NOT NULL,
@@ -50,12 +50,12 @@ CREATE TABLE ban (
 -- At most one row.
 CREATE TABLE acl_state (
     id BIGINT PRIMARY KEY CHECK (id = 1),
-    had_acl BOOLEAN NOT NULL, -- whether there ever was an account, a rule or a ban
+    had_acl BOOLEAN NOT NULL, -- whether an account, a rule or a ban has ever existed
     had_account BOOLEAN NOT NULL,
     welcome TEXT NOT NULL
 );
 
--- The latest changes to the tables above, by which servers update their caches.
+-- A log of recent changes to the tables above. Servers read it to update their caches.
 CREATE TABLE acl_change (
     version BIGINT PRIMARY KEY,
     nonce BIGINT NOT NULL,

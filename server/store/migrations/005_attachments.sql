@@ -2,13 +2,13 @@
 
 CREATE TABLE attachment (
     id BIGSERIAL PRIMARY KEY,
-    name TEXT UNIQUE, -- the last segment of its URL; null once it is deleted
-    state BIGINT NOT NULL DEFAULT 0, -- 0: being written, 1: complete, 2: deleted, but its chunks are still to be purged
+    name TEXT UNIQUE, -- the last segment of its URL; NULL after deletion
+    state BIGINT NOT NULL DEFAULT 0, -- 0: being written, 1: complete, 2: deleted, with chunks awaiting purge
     channel TEXT,
     owner TEXT NOT NULL,
     created_ms BIGINT NOT NULL,
     size BIGINT NOT NULL,
-    charged BIGINT NOT NULL -- the bytes that it counts in attachment_usage
+    charged BIGINT NOT NULL -- the bytes charged to attachment_usage
 );
 CREATE INDEX attachment_state ON attachment (state, created_ms, id);
 CREATE INDEX attachment_owner ON attachment (owner, created_ms, id) WHERE state < 2;
@@ -21,7 +21,7 @@ CREATE TABLE attachment_chunk (
     PRIMARY KEY (attachment, start)
 );
 
--- The charged bytes of each owner's attachments, and under the owner '*' those of all.
+-- Quota usage per owner. The row with the owner '*' holds the total.
 CREATE TABLE attachment_usage (
     owner TEXT NOT NULL PRIMARY KEY,
     bytes BIGINT NOT NULL

@@ -1,6 +1,6 @@
--- Consumer groups with acknowledgement. Their jobs are in the durable queue. See src/repository/groups.rs.
+-- Consumer groups with acknowledgment. Their jobs are in the durable queue. See src/repository/groups.rs.
 
--- Incremented by every change of a group's existence or owner.
+-- Incremented whenever a group is created, is deleted or changes owner.
 ALTER TABLE hub ADD COLUMN groups_version INTEGER NOT NULL DEFAULT 0;
 
 CREATE TABLE consumer_group (
@@ -9,7 +9,7 @@ CREATE TABLE consumer_group (
     pattern TEXT NOT NULL,
     owner TEXT, -- a principal, as JSON
     used_ms BIGINT NOT NULL,
-    retried_place BIGINT NOT NULL, -- dead letters up to this place were retried, or predate the group
+    retried_place BIGINT NOT NULL, -- dead letters up to this position were retried, or predate the group
     UNIQUE (name, pattern)
 );
 

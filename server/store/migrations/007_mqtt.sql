@@ -2,8 +2,8 @@
 
 CREATE TABLE mqtt_feed (
     name TEXT PRIMARY KEY,
-    version BIGINT NOT NULL, -- of the latest change
-    horizon BIGINT NOT NULL -- deletions up to this version are forgotten
+    version BIGINT NOT NULL, -- the version of the latest change
+    horizon BIGINT NOT NULL -- tombstones up to this version have been purged
 );
 
 CREATE TABLE mqtt_deletion (
@@ -19,7 +19,7 @@ CREATE TABLE mqtt_retained (
     channel TEXT PRIMARY KEY,
     version BIGINT NOT NULL,
     updated_ms BIGINT NOT NULL,
-    owner TEXT NOT NULL, -- the tenant that it is charged to
+    owner TEXT NOT NULL, -- the tenant whose quota is charged
     expires_ms BIGINT,
     headers TEXT,
     reply TEXT,
@@ -36,9 +36,9 @@ CREATE TABLE mqtt_session (
     client_id TEXT NOT NULL,
     name TEXT NOT NULL,
     principal TEXT NOT NULL,
-    owner TEXT NOT NULL, -- the tenant that it is charged to
+    owner TEXT NOT NULL, -- the tenant whose quota is charged
     extra_bytes BIGINT NOT NULL, -- charged for its will and its packet ids
-    holder TEXT, -- the server run that has its connection; any server clears it once that run is gone
+    holder TEXT, -- the server incarnation that holds the connection; any server clears it once that incarnation is dead
     left_ms BIGINT,
     expiry_s BIGINT NOT NULL,
     last_position BIGINT NOT NULL DEFAULT 0,
@@ -58,7 +58,7 @@ CREATE TABLE mqtt_subscription (
     PRIMARY KEY (session, number)
 );
 
--- The packet ids of messages with QoS 2 that a client has published and not yet released.
+-- The packet ids of QoS 2 messages that a client has published and not yet released.
 CREATE TABLE mqtt_received (
     session BIGINT NOT NULL REFERENCES mqtt_session ON DELETE CASCADE,
     packet BIGINT NOT NULL,

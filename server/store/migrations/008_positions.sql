@@ -1,5 +1,5 @@
--- A durable message has the server number 0, and its place is its position in one order of all channels. A transaction that
--- adds one holds the row of `durable_position` until it commits, so positions ascend in commit order.
+-- Durable messages have `server` = 0, and their `place` is a position in one global order across all channels. A transaction
+-- that inserts a durable message locks the `durable_position` row until it commits, so positions increase in commit order.
 
 CREATE TABLE durable_position (
     id BIGINT PRIMARY KEY,

@@ -1,15 +1,15 @@
 -- Expiry by timestamp, without visiting the channels that have nothing to expire. See src/repository/retention.rs.
 
--- A lower bound of the timestamps of a channel's messages. NULL if it has none.
+-- A lower bound on the timestamps of the channel's messages. NULL if the channel is empty.
 ALTER TABLE channel ADD COLUMN oldest_ms BIGINT;
 UPDATE channel SET oldest_ms = 0 WHERE messages > 0;
 CREATE INDEX channel_oldest ON channel (oldest_ms) WHERE NOT kept;
 CREATE INDEX channel_expiry ON channel ((oldest_ms + keep_ms)) WHERE kept;
 
--- The messages whose place does not show their timestamp, because some clock was wrong. Usually there are none.
+-- Messages whose timestamp differs from the time encoded in `place`, because of clock skew. Usually empty.
 CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (place >> 13)) > 2000;
 
--- Earlier releases had no age limit and no disk budget, and the new defaults must not delete what they have stored.
+-- Earlier releases had no age limit and no disk budget, and the new defaults must not delete existing history.
 INSERT INTO access (key, at_ms, entry)
 SELECT 'policy/history-age', 0, '3155760000' WHERE EXISTS (SELECT 1 FROM channel WHERE NOT kept AND messages > 0)
 ON CONFLICT DO NOTHING;

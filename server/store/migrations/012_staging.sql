@@ -2,8 +2,8 @@
 
 -- only sqlite
 CREATE TABLE staged_message (
-    id INTEGER PRIMARY KEY, -- ascending, and at least the place
-    published INTEGER NOT NULL, -- the channel's count, or 0
+    id INTEGER PRIMARY KEY, -- increasing, and never less than `place`
+    published INTEGER NOT NULL, -- the channel's publish count, or 0
     channel INTEGER NOT NULL,
     place INTEGER NOT NULL,
     server INTEGER NOT NULL,
@@ -17,7 +17,7 @@ CREATE TABLE staged_message (
     payload TEXT NOT NULL
 ) STRICT;
 
--- For people: SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
+-- For ad hoc queries: SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
 DROP VIEW history;
 CREATE VIEW history AS
 SELECT

@@ -1,4 +1,4 @@
--- A payload that is not text. The column `payload` is empty then.
+-- Holds binary payloads. When it is set, `payload` is empty.
 ALTER TABLE message ADD COLUMN payload_bytes BYTEA;
 
 -- only sqlite

@@ -1,8 +1,8 @@
--- SQLite has one writer, so no row has to be locked for the next position. Deriving it from the messages saves each durable
--- commit two of six pages.
+-- SQLite has a single writer, so allocating the next position needs no row lock. Deriving the position from the messages
+-- reduces the pages written per durable commit from six to four.
 
 -- only sqlite
--- The greatest position of a durable message that was deleted.
+-- The highest position of any deleted durable message.
 CREATE TABLE deleted_position (position INTEGER NOT NULL) STRICT;
 INSERT INTO deleted_position SELECT ifnull(max(position), 0) FROM durable_position;
 CREATE TRIGGER message_deleted AFTER DELETE ON message WHEN old.server = 0 BEGIN

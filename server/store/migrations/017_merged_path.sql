@@ -1,4 +1,4 @@
--- The path that a file was merged from, to recognize copies of it. NULL for files that were merged before this migration.
+-- Records the source path of each merged file, to detect copies. NULL for files that were merged before this migration.
 
 -- only sqlite
 ALTER TABLE merged_file RENAME TO merged_number;

@@ -1,2 +1,3 @@
--- The fencing token of the last connection for which the session's queue has dropped a message. Its server closes it.
+-- The fencing token of the last connection during which the session's queue dropped a message. The server that holds that
+-- connection closes it.
 ALTER TABLE mqtt_session ADD COLUMN overflow_token BIGINT NOT NULL DEFAULT 0;

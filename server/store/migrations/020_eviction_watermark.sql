@@ -1,4 +1,5 @@
--- Evicted channels, whose rows may be gone, have lost messages up to this place. At most one row, with the id 1.
+-- The highest position lost by evicting a channel. Stored separately because the channel's row may be deleted.
+-- At most one row, with id 1.
 CREATE TABLE eviction_watermark (
     id BIGINT PRIMARY KEY,
     place BIGINT NOT NULL

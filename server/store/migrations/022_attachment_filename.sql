@@ -1,2 +1,2 @@
--- The name that a file was uploaded with, for the header Content-Disposition of its downloads.
+-- The original file name, sent in the Content-Disposition header of downloads.
 ALTER TABLE attachment ADD COLUMN filename TEXT;

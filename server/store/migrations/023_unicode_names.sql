@@ -1,7 +1,7 @@
 -- Channel names in Unicode, of up to 1,024 bytes and 32 tokens. `respell.rs` then converts the stored names.
 
 -- only postgres
--- Accepts a subset of the names that a server accepts: all but those with rare escapes.
+-- Validates a channel name. Slightly stricter than the server: it rejects some rarely used escapes.
 CREATE FUNCTION hubbub.is_channel(name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT octet_length(name) <= 1024
         AND name ~ '^[^.]+([.][^.]+){0,31}$'
@@ -41,7 +41,7 @@ BEGIN
     END IF;
     INSERT INTO hubbub.incoming (channel, sender, headers, is_json, payload)
     VALUES (channel, sender, headers::text, is_json, message);
-    -- Once a transaction: it is the same each time.
+    -- PostgreSQL merges identical notifications, so this sends one per transaction.
     PERFORM pg_notify('hubbub', '');
 END
 $$;

@@ -1,10 +1,11 @@
--- The same model as in SQLite, but for what belongs to one server.
--- - `hub` has one row. `origin` is that of the messages that the servers number together. Its id is 1.
--- - `server`: `seen` says when it last deleted old messages, which it does every few seconds.
--- - `channel`: `last_seq` is the number of the last message of a durable channel. `name` is null when it was deleted and its
---   messages are still to be removed.
--- - `counted`: how many messages each server has accepted, and the last number that it gave to one of a recent channel.
--- - `incoming`: what applications have published, until a server moves it to `message`.
+-- The initial PostgreSQL schema. It follows sqlite/v1.sql, which explains the column names, but is shared by several servers.
+-- - `hub` has one row. `origin` names the cluster-wide sequence of durable messages, and has id 1 in the `origin` table.
+-- - `server`: `seen` is the time of the server's last retention pass, which runs every few seconds.
+-- - `channel`: `last_seq` is the last sequence number of a durable channel. `name` is NULL for a deleted channel whose
+--   messages await purging.
+-- - `counted`: per channel and server, the publish count and the last sequence number assigned to a write-behind message.
+-- - `once`: idempotency keys.
+-- - `incoming`: messages published from SQL, until a server moves them to `message`.
 
 CREATE TABLE hubbub.hub (
     version integer NOT NULL,
@@ -34,7 +35,7 @@ CREATE TABLE hubbub.channel (
     topic_by text,
     topic_at_ms bigint,
     deleted_ms bigint,
-    cleared_ms bigint NOT NULL DEFAULT 0 -- the last deletion that was done
+    cleared_ms bigint NOT NULL DEFAULT 0 -- the time of the last applied deletion
 ) WITH (fillfactor = 50);
 
 CREATE TABLE hubbub.counted (
@@ -69,7 +70,7 @@ CREATE TABLE hubbub.message (
 
 CREATE TABLE hubbub.once (
     channel bigint NOT NULL,
-    stem text NOT NULL, -- of the publisher's keys, without their numbers
+    stem text NOT NULL, -- the idempotency key without its numeric suffix
     number bigint NOT NULL,
     count bigint NOT NULL,
     seq bigint NOT NULL,
@@ -127,7 +128,7 @@ CREATE FUNCTION hubbub.id(place bigint, server integer) RETURNS text LANGUAGE sq
     FROM generate_series(1, 12) AS n
 $$;
 
--- For people: SELECT * FROM hubbub.history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
+-- For ad hoc queries: SELECT * FROM hubbub.history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
 CREATE VIEW hubbub.history AS
 SELECT hubbub.id(message.place, message.server) AS id, to_timestamp(at_ms / 1000.0) AS time, channel.name AS channel, sender,
     CASE WHEN is_json AND left(payload, 1) = '"' AND payload !~* '\\u(0000|d[89a-f])' THEN payload::jsonb #>> '{}' ELSE payload END
@@ -149,7 +150,7 @@ CREATE TABLE hubbub.incoming (
     payload text NOT NULL
 );
 
--- Refuses all that a server would: after the commit, there is nobody to tell.
+-- Validates the message as a server would, because errors cannot be reported to the caller after the commit.
 CREATE FUNCTION hubbub.publish(channel text, message text, is_json boolean, headers jsonb, sender text)
 RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -175,12 +176,12 @@ BEGIN
     END IF;
     INSERT INTO hubbub.incoming (channel, sender, headers, is_json, payload)
     VALUES (channel, sender, headers::text, is_json, message);
-    -- Once a transaction: it is the same each time.
+    -- PostgreSQL merges identical notifications, so this sends one per transaction.
     PERFORM pg_notify('hubbub', '');
 END
 $$;
 
--- Publishes a message when the application's transaction commits, and not at all if it does not.
+-- Publishes a message if and when the caller's transaction commits.
 CREATE FUNCTION public.hubbub_publish(channel text, message text, headers jsonb DEFAULT NULL, sender text DEFAULT NULL)
 RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$ SELECT hubbub.publish(channel, message, false, headers, sender) $$;
@@ -190,6 +191,7 @@ AS $$ SELECT hubbub.publish(channel, message::text, true, headers, sender) $$;
 CREATE FUNCTION public.hubbub_publish(channel text, message json, headers jsonb DEFAULT NULL, sender text DEFAULT NULL)
 RETURNS void LANGUAGE sql AS $$ SELECT public.hubbub_publish(channel, message::jsonb, headers, sender) $$;
 
--- Whoever may call them writes to every channel, under any name. The one for json needs the right for jsonb.
+-- These functions can publish to any channel as any sender, so access must be granted explicitly. The json overload calls the
+-- jsonb overload and needs its privilege.
 REVOKE ALL ON FUNCTION hubbub.publish, public.hubbub_publish(text, text, jsonb, text),
     public.hubbub_publish(text, jsonb, jsonb, text) FROM PUBLIC;

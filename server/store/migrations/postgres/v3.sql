@@ -3,7 +3,7 @@
 CREATE FUNCTION now_ms() RETURNS bigint LANGUAGE sql STABLE
 AS $$ SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint $$;
 
--- The origin of the source, while `hubbubd migrate` fills this database.
+-- The source database's origin, set while `hubbubd migrate` copies into this database.
 ALTER TABLE hub ADD COLUMN copying_from text;
 
 -- Discovery and link authentication. See src/repository/peers.rs.

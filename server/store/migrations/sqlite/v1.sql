@@ -1,12 +1,22 @@
--- - `server` has one row. `last_place` is that of channels that are gone; the others have their own.
--- - `channel`: `messages` and `bytes` are what the table `message` has of it. `name` is null when it was deleted and
---   its messages are still to be removed. `active` is `last_place >> ACTIVE_SHIFT`: it changes rarely, so its index
---   costs nothing, and finds the channels that have something new.
--- - `message`: the payload is last, so that the other columns are read without it. Its rows are in the order of writing,
---   and only the index is in that of channels. So the messages of many channels that are committed together are in few
---   pages: without that, a commit writes twice as much.
--- - `queue`: the groups with acknowledgement. Messages up to `seen` are done, or in `job`.
--- - `job`: what they still have to do. `message` is the JSON of a message event.
+-- The initial SQLite schema.
+--
+-- Column names used throughout:
+-- - `place`: a message's position, which is the hybrid logical clock part of its id (milliseconds << 13 | counter).
+-- - `seq`: a message's sequence number within its channel. `origin` identifies the server that assigned it.
+-- - `kept`: whether the channel is durable. `keep_ms` and `keep_bytes` are its retention limits.
+-- - `stays`: whether the channel was explicitly created or given a topic, which exempts it from automatic removal.
+--
+-- Tables:
+-- - `server` has one row. `last_place` is the highest position of any removed channel.
+-- - `channel`: `messages` and `bytes` total the channel's rows in `message`. `name` is NULL for a deleted channel whose
+--   messages await purging. `active` is `last_place >> ACTIVE_SHIFT`. It rarely changes, so it is a cheap index for finding
+--   channels with recent messages.
+-- - `message`: the payload is the last column, so that the others can be read without loading it. Rows are stored in insertion
+--   order and only the index is ordered by channel, so a commit that spans many channels touches few pages. Clustering the
+--   rows by channel would double the bytes written per commit.
+-- - `once`: idempotency keys.
+-- - `queue`: consumer groups with acknowledgment. Messages up to position `seen` are either acknowledged or in `job`.
+-- - `job`: unacknowledged messages. `message` is a message event as JSON.
 
 CREATE TABLE server (
     number INTEGER NOT NULL,
@@ -39,7 +49,7 @@ CREATE INDEX channel_kept ON channel (id) WHERE kept;
 CREATE TABLE origin (
     id INTEGER PRIMARY KEY,
     name TEXT NOT NULL UNIQUE,
-    server INTEGER -- its number, if that is another server, whose messages were imported
+    server INTEGER -- the server number, for messages imported from another server
 ) STRICT;
 
 CREATE TABLE message (
@@ -58,7 +68,7 @@ CREATE TABLE message (
 
 CREATE TABLE once (
     channel INTEGER NOT NULL,
-    stem TEXT NOT NULL, -- of the publisher's keys, without their numbers
+    stem TEXT NOT NULL, -- the idempotency key without its numeric suffix
     number INTEGER NOT NULL,
     count INTEGER NOT NULL,
     seq INTEGER NOT NULL,
@@ -97,8 +107,8 @@ CREATE TABLE job (
     PRIMARY KEY (queue, place)
 ) STRICT, WITHOUT ROWID;
 
--- For people: SELECT * FROM history WHERE channel = 'ops' ORDER BY id;
--- In a channel with millions of messages, ORDER BY place is quick: it has an index.
+-- For ad hoc queries: SELECT * FROM history WHERE channel = 'ops' ORDER BY id;
+-- For channels with millions of messages, use ORDER BY place, which is indexed.
 CREATE VIEW history AS
 SELECT
     substr(digits, 1 + ms / 56800235584 % 62, 1) || substr(digits, 1 + ms / 916132832 % 62, 1)

@@ -1,4 +1,4 @@
--- `access`: what admins have decided, by key. `entry` is JSON, and null if it was deleted.
+-- A key-value table of access control records. `entry` is JSON, or NULL for a deleted record.
 
 CREATE TABLE access (
     key TEXT PRIMARY KEY,

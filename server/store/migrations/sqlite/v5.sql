@@ -1,8 +1,8 @@
--- One file for all servers of a machine.
+-- All servers on a machine share one database file.
 
 CREATE TABLE hub (
-    origin TEXT NOT NULL, -- of the messages that all servers number together
-    copying_from TEXT -- the origin of the source, while `hubbubd migrate` fills this database
+    origin TEXT NOT NULL, -- names the cluster-wide sequence of durable messages
+    copying_from TEXT -- the source database's origin, set while `hubbubd migrate` copies into this database
 ) STRICT;
 INSERT INTO hub VALUES ('hub-' || lower(hex(randomblob(3))), NULL);
 
@@ -22,11 +22,11 @@ INSERT INTO cluster_secret VALUES (lower(hex(randomblob(32))), 0);
 -- The files that `hubbubd migrate` has merged into this one, by their server numbers.
 CREATE TABLE merged_file (server INTEGER PRIMARY KEY) STRICT;
 
--- Each running process holds the lock of one slot, and puts that row's number into its message ids.
+-- Each running server locks one slot and uses that row's server number in its message ids.
 DROP VIEW history;
 ALTER TABLE server ADD COLUMN slot INTEGER NOT NULL DEFAULT 0;
 
--- `durable_seq` is the last number that all servers have assigned together. `cleared_ms` is the last deletion.
+-- `durable_seq` is the last cluster-wide sequence number. `cleared_ms` is the time of the last deletion.
 ALTER TABLE channel ADD COLUMN durable_seq INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE channel ADD COLUMN cleared_ms INTEGER NOT NULL DEFAULT 0;
 UPDATE channel SET durable_seq = CASE WHEN kept THEN last_seq ELSE 0 END, cleared_ms = ifnull(deleted_ms, 0);
@@ -62,8 +62,8 @@ DROP TABLE old_origin;
 ALTER TABLE once ADD COLUMN server INTEGER NOT NULL DEFAULT 0;
 UPDATE once SET server = ifnull((SELECT number FROM server), 0);
 
--- For people: SELECT * FROM history WHERE channel = 'ops' ORDER BY id;
--- In a channel with millions of messages, ORDER BY place is quick: it has an index.
+-- For ad hoc queries: SELECT * FROM history WHERE channel = 'ops' ORDER BY id;
+-- For channels with millions of messages, use ORDER BY place, which is indexed.
 CREATE VIEW history AS
 SELECT
     substr(digits, 1 + ms / 56800235584 % 62, 1) || substr(digits, 1 + ms / 916132832 % 62, 1)

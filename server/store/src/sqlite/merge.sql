@@ -1,6 +1,7 @@
 -- Merges the attached database `source`, in the current schema, into `main`. Runs in one transaction.
 
--- A channel's metadata comes from the file with the later change. Only a later deletion removes its retention.
+-- A channel's metadata comes from the file with the later change. A durable (`kept`) channel remains durable
+-- unless the other file has a later deletion.
 INSERT INTO main.channel AS old
     (name, last_seq, durable_seq, published, created_ms, stays, kept, keep_ms, keep_bytes, topic, topic_by, topic_at_ms,
     deleted_ms, cleared_ms)
@@ -37,7 +38,7 @@ JOIN main.channel AS target ON target.name = source_channel.name
 JOIN source.origin AS source_origin ON source_origin.id = message.origin
 WHERE at_ms >= target.cleared_ms;
 
--- A server that had missed a deletion has the messages from before it.
+-- Removes messages that predate a channel deletion. A server that missed the deletion still has them.
 DELETE FROM main.message WHERE rowid IN (
     SELECT message.rowid FROM source.channel AS deleted
     JOIN main.channel AS target ON target.name = deleted.name
@@ -77,7 +78,7 @@ WHERE CASE
     )
 END;
 
--- The disk budget of one file must not delete the history of the others.
+-- Raises the disk budget to fit the merged history, so that retention does not evict it.
 UPDATE main.access SET entry = CAST(max(CAST(entry AS INTEGER), (
     SELECT 2 * ifnull(sum(bytes + 100 * messages), 0) FROM main.channel WHERE NOT kept
 )) AS TEXT) WHERE key = 'policy/history-disk-bytes';
