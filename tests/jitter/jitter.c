@@ -1,6 +1,6 @@
 // Delays threads at random, as an overloaded scheduler would. Loaded with LD_PRELOAD by ./run.
 //
-// Only executables below $JITTER_ROOT are affected, so databases and browsers run at full speed.
+// Only executables under $JITTER_ROOT are affected, so databases and browsers run at full speed.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -15,10 +15,10 @@
 #include <unistd.h>
 
 #define MS 1000000LL
-// One call in so many is delayed, by up to MAX_DELAY.
+// On average, one call in ONE_IN is delayed, by up to MAX_DELAY.
 #define ONE_IN 20
 #define MAX_DELAY (300 * MS)
-// After a delay, a thread runs undisturbed for this multiple of it.
+// After a delay, a thread runs undisturbed for this multiple of the delay.
 #define RECOVERY 2
 
 // Calls the definition that this library shadows.
