@@ -1,6 +1,6 @@
-"""Uses MQTT through paho and through plain sockets, and prints what it sees. Argument: the port.
+"""Exercises an MQTT broker through paho and raw sockets, and prints the results. Usage: compare_mqtt.py PORT
 
-The hub and mosquitto must give the same output. Deliberate differences are asserted instead, and listed in docs/guides/mqtt.md.
+The hub and mosquitto must produce the same output. Deliberate differences are asserted instead, and listed in docs/guides/mqtt.md.
 """
 
 import queue
@@ -14,137 +14,139 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 
 
 def properties(kind, **values):
-    made = Properties(kind)
+    result = Properties(kind)
     for name, value in values.items():
-        setattr(made, name, value)
-    return made
+        setattr(result, name, value)
+    return result
 
 
 class Client:
-    """A client whose calls wait for their answers."""
+    """A blocking wrapper around paho: each call returns the broker's acknowledgment."""
 
-    def __init__(self, name, version, stays=False, will=None, **more):
-        self.name, self.answers, self.messages = name, queue.Queue(), queue.Queue()
+    def __init__(self, name, version, persistent=False, will=None, **kwargs):
+        self.name, self.acks, self.messages = name, queue.Queue(), queue.Queue()
         is_v5 = version == mqtt.MQTTv5
         self.paho = paho = mqtt.Client(
-            mqtt.CallbackAPIVersion.VERSION2, name, None if is_v5 else not stays, protocol=version, reconnect_on_failure=False
+            mqtt.CallbackAPIVersion.VERSION2, name, None if is_v5 else not persistent, protocol=version, reconnect_on_failure=False
         )
-        paho.on_connect = lambda _, __, flags, *___: self.answers.put(flags.session_present)
-        paho.on_subscribe = paho.on_unsubscribe = lambda _, __, ___, codes, ____: self.answers.put([c.value for c in codes])
-        paho.on_publish = lambda _, __, ___, code, ____: self.answers.put(code.value)
+        paho.on_connect = lambda _, __, flags, *___: self.acks.put(flags.session_present)
+        paho.on_subscribe = paho.on_unsubscribe = lambda _, __, ___, codes, ____: self.acks.put([c.value for c in codes])
+        paho.on_publish = lambda _, __, ___, code, ____: self.acks.put(code.value)
         paho.on_message = lambda _, __, message: self.messages.put(message)
-        paho.on_disconnect = lambda *_: self.answers.put("gone")
+        paho.on_disconnect = lambda *_: self.acks.put("disconnected")
         if will:
             paho.will_set(*will)
-        wishes = properties(PacketTypes.CONNECT, SessionExpiryInterval=300 * stays, **more)
-        paho.connect("127.0.0.1", int(sys.argv[1]), **({"clean_start": not stays, "properties": wishes} if is_v5 else {}))
+        connect_properties = properties(PacketTypes.CONNECT, SessionExpiryInterval=300 * persistent, **kwargs)
+        v5_options = {"clean_start": not persistent, "properties": connect_properties} if is_v5 else {}
+        paho.connect("127.0.0.1", int(sys.argv[1]), **v5_options)
         paho.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         paho.loop_start()
-        self.was_there = self.answers.get(timeout=15)
+        self.session_present = self.acks.get(timeout=15)
         self.subscribe(f"end/{name}", 2)
 
     def __getattr__(self, call):
-        return lambda *args, **more: (getattr(self.paho, call)(*args, **more), self.answers.get(timeout=15))[1]
+        return lambda *args, **kwargs: (getattr(self.paho, call)(*args, **kwargs), self.acks.get(timeout=15))[1]
 
-    def heard(self, via=None):
-        """Everything that has come so far, of itself or of another publisher."""
+    def drain(self, via=None):
+        """Returns the messages received before an end marker, which `via` (by default this client) publishes."""
         (via or self).publish(f"end/{self.name}", qos=2)
-        found = []
+        received = []
         while not (message := self.messages.get(timeout=15)).topic.startswith("end/"):
-            found.append(shown(message))
-        return found
+            received.append(format_message(message))
+        return received
 
     def next(self):
-        return shown(self.messages.get(timeout=15))
+        return format_message(self.messages.get(timeout=15))
 
     def crash(self):
         self.paho.socket().shutdown(socket.SHUT_RDWR)
 
 
-def shown(message):
-    more = message.properties.json() if message.properties else {}
-    if "MessageExpiryInterval" in more:
-        more["MessageExpiryInterval"] = round(more["MessageExpiryInterval"], -2)
-    return f"{message.topic} {message.payload} qos={message.qos} retain={message.retain} {sorted(more.items())}"
+def format_message(message):
+    fields = message.properties.json() if message.properties else {}
+    if "MessageExpiryInterval" in fields:
+        fields["MessageExpiryInterval"] = round(fields["MessageExpiryInterval"], -2)
+    return f"{message.topic} {message.payload} qos={message.qos} retain={message.retain} {sorted(fields.items())}"
 
 
-def every_version(version):
+def common_features(version):
     ann, bob = Client("ann", version), Client("bob", version)
     topics = ["a", "a/b", "a/b/c", "a/", "a//c", "/a", "a.b", "a/ü ß", "a/*", "a/>", "a/50%", "a/%2F", "$x/b", "A/b"]
-    for wanted in ["a/#", "a/+", "+/b", "+", "/+", "a/+/c", "a.b", "a/*", "$x/#"]:
-        bob.subscribe(wanted)
+    for topic_filter in ["a/#", "a/+", "+/b", "+", "/+", "a/+/c", "a.b", "a/*", "$x/#"]:
+        bob.subscribe(topic_filter)
         for topic in topics:
             ann.publish(topic)
-        print("filter", wanted, bob.heard(ann), bob.unsubscribe(wanted))
-    for wanted in range(3):
-        print("granted", bob.subscribe("q", wanted), [ann.publish("q", "x", qos) for qos in range(3)], bob.heard(ann))
+        print("filter", topic_filter, bob.drain(ann), bob.unsubscribe(topic_filter))
+    for max_qos in range(3):
+        print("granted", bob.subscribe("q", max_qos), [ann.publish("q", "x", qos) for qos in range(3)], bob.drain(ann))
     for payload in [b"", bytes(range(256)), "zürich\n\0".encode(), b'"quoted"']:
-        print("payload", ann.publish("q", payload, 1), bob.heard())
-    print("nobody", ann.publish("nobody", "x", 1), bob.unsubscribe("never"))
+        print("payload", ann.publish("q", payload, 1), bob.drain())
+    print("no subscribers", ann.publish("nobody", "x", 1), bob.unsubscribe("never"))
 
     for topic, payload, qos in [("r", "0", 1), ("r/a", "old", 0), ("r/a", "new", 1), ("r/b", b"\xff", 2), ("rr", "no", 1)]:
         ann.publish(topic, payload, qos, True)
     ann.publish("r/a", "not retained", 1)
-    print("retained", bob.subscribe("r/#", 1), sorted(bob.heard()))
-    print("live", ann.publish("r/a", "", 1, True), bob.heard(), "again", bob.subscribe("r/#", 0), sorted(bob.heard()))
+    print("retained", bob.subscribe("r/#", 1), sorted(bob.drain()))
+    print("live", ann.publish("r/a", "", 1, True), bob.drain(), "resubscribed", bob.subscribe("r/#", 0), sorted(bob.drain()))
 
     members = [Client(f"member{n}", version) for n in range(2)]
     print("shared", [member.subscribe("$share/the workers/jobs/+", 1) for member in members])
     for n in range(6):
         ann.publish("jobs/new", n, 1)
-    print("shares", sorted(member.heard() for member in members), [member.disconnect() for member in members])
+    print("shares", sorted(member.drain() for member in members), [member.disconnect() for member in members])
 
     bob.subscribe("will/+", 1)
-    Client("polite", version, will=("will/polite", "gone", 1)).disconnect()
+    Client("graceful", version, will=("will/graceful", "gone", 1)).disconnect()
     Client("broken", version, will=("will/broken", b"\xfe", 1, True)).crash()
-    print("will", bob.next(), ann.subscribe("will/+"), ann.heard(), ann.publish("will/broken", "", 1, True), bob.heard())
+    print("will", bob.next(), ann.subscribe("will/+"), ann.drain(), ann.publish("will/broken", "", 1, True), bob.drain())
     first, second = Client("twin", version), Client("twin", version)
-    print("taken over", first.answers.get(timeout=15), second.disconnect())
+    print("taken over", first.acks.get(timeout=15), second.disconnect())
 
-    away = Client("away", version, stays=True)
-    print("session", away.was_there, away.subscribe("s/#", 2), away.disconnect())
-    ann.heard()
+    offline = Client("away", version, persistent=True)
+    print("session", offline.session_present, offline.subscribe("s/#", 2), offline.disconnect())
+    ann.drain()
     for n, qos in enumerate([1, 1, 2, 2]):
         ann.publish("s/a", n, qos)
-    away = Client("away", version, stays=True)
-    print("resumed", away.was_there or version == mqtt.MQTTv31, away.heard(), away.disconnect(), ann.publish("s/a", "lost", 1))
-    away = Client("away", version)
-    print("clean", away.was_there, away.heard(), [client.disconnect() for client in (away, ann, bob)])
+    offline = Client("away", version, persistent=True)
+    resumed = offline.session_present or version == mqtt.MQTTv31
+    print("resumed", resumed, offline.drain(), offline.disconnect(), ann.publish("s/a", "lost", 1))
+    offline = Client("away", version)
+    print("clean", offline.session_present, offline.drain(), [client.disconnect() for client in (offline, ann, bob)])
 
 
-def version_5(version=mqtt.MQTTv5):
+def v5_features(version=mqtt.MQTTv5):
     ann, bob, old = Client("ann", version), Client("bob", version), Client("old", mqtt.MQTTv311)
     pairs = [("a", "1"), ("b", "2"), ("a", "3"), ("encoding", "base64"), ("content-type", "own"), ("", "")]
-    rich = properties(
+    all_properties = properties(
         PacketTypes.PUBLISH, PayloadFormatIndicator=1, MessageExpiryInterval=1000, ContentType="text/plain",
         ResponseTopic="answers/a.b", CorrelationData=b"\x00\xff", UserProperty=pairs,
     )
-    bob.subscribe("p", 1), old.subscribe("p", 1), ann.publish("p", "aGk=", 1, True, rich)
-    print("properties", bob.heard(), old.heard(), "retained", bob.subscribe("p"), bob.heard())
-    for number, wanted in [(7, "i/+"), (200_000, "i/#")]:
-        bob.subscribe(wanted, properties=properties(PacketTypes.SUBSCRIBE, SubscriptionIdentifier=number))
-    print("identifiers", ann.publish("i/a", "x", 1), sorted(bob.heard()))
+    bob.subscribe("p", 1), old.subscribe("p", 1), ann.publish("p", "aGk=", 1, True, all_properties)
+    print("properties", bob.drain(), old.drain(), "retained", bob.subscribe("p"), bob.drain())
+    for identifier, topic_filter in [(7, "i/+"), (200_000, "i/#")]:
+        bob.subscribe(topic_filter, properties=properties(PacketTypes.SUBSCRIBE, SubscriptionIdentifier=identifier))
+    print("identifiers", ann.publish("i/a", "x", 1), sorted(bob.drain()))
     bob.subscribe("o", options=SubscribeOptions(noLocal=True, retainAsPublished=True))
     bob.publish("o", "own"), ann.publish("o", "other", 1, True)
-    print("options", bob.heard())
+    print("options", bob.drain())
     for handling in [1, 1, 2, 0]:
-        print("handling", handling, ann.subscribe("o", options=SubscribeOptions(retainHandling=handling)), ann.heard())
+        print("handling", handling, ann.subscribe("o", options=SubscribeOptions(retainHandling=handling)), ann.drain())
     for topic in ["p", ""]:
         ann.publish(topic, "by alias", 1, properties=properties(PacketTypes.PUBLISH, TopicAlias=3))
-    print("alias", bob.heard())
+    print("alias", bob.drain())
     small = Client("small", version, MaximumPacketSize=100)
     small.subscribe("size", 1), ann.publish("size", "x" * 100, 1), ann.publish("size", "fits", 1)
-    print("size", small.heard())
+    print("size", small.drain())
     bob.subscribe("late")
-    late = properties(PacketTypes.WILLMESSAGE, WillDelayInterval=1, UserProperty=[("why", "power")])
-    Client("late", version, stays=True, will=("late", "gone", 0, False, late)).crash()
+    will_properties = properties(PacketTypes.WILLMESSAGE, WillDelayInterval=1, UserProperty=[("why", "power")])
+    Client("late", version, persistent=True, will=("late", "gone", 0, False, will_properties)).crash()
     print("delayed will", bob.next())
 
 
 CLOSED, PING = "closed", b"\xc0\0"
 
 
-def text(value):
+def mqtt_string(value):
     value = value.encode() if isinstance(value, str) else value
     return len(value).to_bytes(2, "big") + value
 
@@ -158,26 +160,27 @@ def packet(kind, *parts):
     return bytes(head + [length]) + body
 
 
-def ack(kind, number, *code):
-    return packet(kind, bytes([0, number, *code]))
+def ack(kind, identifier, *code):
+    return packet(kind, bytes([0, identifier, *code]))
 
 
-class Raw:
-    """A client that sends only what it is told. Packets are shown as their first byte in hex, and their body."""
+class RawClient:
+    """A raw socket client. Received packets are formatted as the first byte and the body, both in hex."""
 
-    def __init__(self, level, name="raw", stays=False, more=b"", will=None, will_more=b"", flags=0):
+    def __init__(self, level, name="raw", persistent=False, props=b"", will=None, will_props=b"", flags=0):
         self.level, self.socket = level, socket.create_connection(("127.0.0.1", int(sys.argv[1])), timeout=15)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
-        flags |= (0 if stays else 2) | (0 if will is None else 4)
-        more = self.properties((b"\x11\0\0\0\xff" if stays else b"") + more)
-        last = b"" if will is None else self.properties(will_more) + text(will) + text("gone")
-        self.send(packet(0x10, text("MQIsdp" if level == 3 else "MQTT"), bytes([level, flags, 0, 0]), more, text(name), last))
-        answer = self.read()
-        self.connack, self.granted = (answer[1][:2], answer[1][3:]) if answer else (CLOSED, b"")
+        flags |= (0 if persistent else 2) | (0 if will is None else 4)
+        props = self.properties((b"\x11\0\0\0\xff" if persistent else b"") + props)
+        will_fields = b"" if will is None else self.properties(will_props) + mqtt_string(will) + mqtt_string("gone")
+        protocol = mqtt_string("MQIsdp" if level == 3 else "MQTT")
+        self.send(packet(0x10, protocol, bytes([level, flags, 0, 0]), props, mqtt_string(name), will_fields))
+        response = self.read()
+        self.connack, self.connack_properties = (response[1][:2], response[1][3:]) if response else (CLOSED, b"")
 
-    def properties(self, given):
-        return bytes([len(given)]) + given if self.level == 5 else b""
+    def properties(self, encoded):
+        return bytes([len(encoded)]) + encoded if self.level == 5 else b""
 
     def send(self, *packets):
         self.socket.sendall(b"".join(packets))
@@ -193,217 +196,223 @@ class Raw:
             return None
 
     def next(self):
-        if not (found := self.read()):
+        if not (response := self.read()):
             return CLOSED
-        kind, body = found
-        # The reason string is for people.
+        kind, body = response
+        # Omit the reason string of a DISCONNECT, which differs between brokers.
         return f"{kind:x} {(body[:1] if kind == 0xE0 else body).hex()}"
 
-    def ask(self, *packets):
+    def round_trip(self, *packets):
         return self.send(*packets).next()
 
     def until_pong(self, *packets):
-        """Sends packets and a ping, and returns what comes before the answer or the end."""
-        found = [self.ask(*packets, PING)]
-        while found[-1] not in ("d0 ", CLOSED) and not found[-1].startswith("e0"):
-            found.append(self.next())
-        return found
+        """Sends packets and a ping, and returns all packets up to the PINGRESP or the disconnect."""
+        received = [self.round_trip(*packets, PING)]
+        while received[-1] not in ("d0 ", CLOSED) and not received[-1].startswith("e0"):
+            received.append(self.next())
+        return received
 
-    def message(self, topic, qos=0, number=1, payload=b"x", flags=0, more=b""):
-        return packet(0x30 | qos << 1 | flags, text(topic), bytes([0, number]) if qos else b"", self.properties(more), payload)
+    def message(self, topic, qos=0, identifier=1, payload=b"x", flags=0, props=b""):
+        packet_id = bytes([0, identifier]) if qos else b""
+        return packet(0x30 | qos << 1 | flags, mqtt_string(topic), packet_id, self.properties(props), payload)
 
-    def request(self, *filters, kind=0x82, options=0, number=1, more=b""):
+    def subscribe_packet(self, *filters, kind=0x82, options=0, identifier=1, props=b""):
         options = bytes([options]) if kind >> 4 == 8 else b""
-        return packet(kind, bytes([0, number]), self.properties(more), *(text(one) + options for one in filters))
+        return packet(kind, bytes([0, identifier]), self.properties(props), *(mqtt_string(name) + options for name in filters))
 
-    def subscribe(self, *filters, **more):
-        return self.ask(self.request(*filters, **more))
+    def subscribe(self, *filters, **kwargs):
+        return self.round_trip(self.subscribe_packet(*filters, **kwargs))
 
-    def publish(self, topic, qos=1, **more):
-        """Returns once the broker has passed the message on."""
-        answer = self.ask(self.message(topic, qos, **more) + (PING if qos == 0 else b""))
-        return [answer, self.ask(ack(0x62, 1))] if qos == 2 else answer
+    def publish(self, topic, qos=1, **kwargs):
+        """Publishes a message and waits until the broker has forwarded it."""
+        response = self.round_trip(self.message(topic, qos, **kwargs) + (PING if qos == 0 else b""))
+        return [response, self.round_trip(ack(0x62, 1))] if qos == 2 else response
 
-    def leave(self, last=b"\xe0\0"):
-        self.send(last)
+    def disconnect(self, final_packet=b"\xe0\0"):
+        self.send(final_packet)
         while self.read():
             pass
 
 
-def differs(name, seen, hub, mosquitto):
+def assert_difference(name, actual, hub, mosquitto):
     """Asserts a deliberate difference. `mosquitto` is None where its releases disagree."""
     expected = hub if IS_HUB else mosquitto
-    assert expected is None or seen == expected, f"{name}: {seen}, not {expected}"
+    assert expected is None or actual == expected, f"{name}: expected {expected}, got {actual}"
 
 
 def malformed(level):
-    make = Raw(level)
+    builder = RawClient(level)
     cases = {
-        "second CONNECT": packet(0x10, text("MQTT"), bytes([level, 2, 0, 0]), make.properties(b""), text("raw")),
+        "second CONNECT": packet(0x10, mqtt_string("MQTT"), bytes([level, 2, 0, 0]), builder.properties(b""), mqtt_string("raw")),
         "reserved type": b"\0\0",
         "SUBACK": ack(0x90, 1, 0),
         "UNSUBACK": ack(0xB0, 1),
-        "QoS 3": make.message("a", 3),
-        "PUBLISH 0": make.message("a", 1, 0),
+        "QoS 3": builder.message("a", 3),
+        "PUBLISH 0": builder.message("a", 1, 0),
         "PUBACK 0": ack(0x40, 0),
         "PUBREL flags": ack(0x60, 1),
         "short PUBLISH": b"\x32\x03\0\x01a",
-        "SUBSCRIBE 0": make.request("a", number=0),
-        "UNSUBSCRIBE 0": make.request("a", kind=0xA2, number=0),
-        "SUBSCRIBE flags": make.request("a", kind=0x80),
-        "UNSUBSCRIBE flags": make.request("a", kind=0xA0),
-        "SUBSCRIBE QoS 3": make.request("a", options=3),
+        "SUBSCRIBE 0": builder.subscribe_packet("a", identifier=0),
+        "UNSUBSCRIBE 0": builder.subscribe_packet("a", kind=0xA2, identifier=0),
+        "SUBSCRIBE flags": builder.subscribe_packet("a", kind=0x80),
+        "UNSUBSCRIBE flags": builder.subscribe_packet("a", kind=0xA0),
+        "SUBSCRIBE QoS 3": builder.subscribe_packet("a", options=3),
         "stray PUBACK": ack(0x40, 9),
         "stray PUBREL": ack(0x62, 9),
         "stray PUBCOMP": ack(0x70, 9),
     }
     for name in [b"", b"a/+", b"#", b"a\0", b"a\x01", b"a\x7f", b"\xc2\x9f", b"\xed\xa0\x80", b"\xef\xbf\xbf", b"\xff"]:
-        cases[f"topic {name}"] = make.message(name, 1)
+        cases[f"topic {name}"] = builder.message(name, 1)
     for name in [b"", b"a+", b"#/a", b"a#", b"a\0", b"a\x01", b"\xc2\x9f", b"\xff"]:
-        cases[f"filter {name}"] = make.request(name)
-        cases[f"unsubscribe {name}"] = make.request(name, kind=0xA2)
+        cases[f"filter {name}"] = builder.subscribe_packet(name)
+        cases[f"unsubscribe {name}"] = builder.subscribe_packet(name, kind=0xA2)
     if level == 5:
         cases |= {
-            "retain handling 3": make.request("a", options=0x30),
-            "reserved options": make.request("a", options=0xC0),
-            "alias 0": make.message("a", more=b"\x23\0\0"),
-            "alias too high": make.message("a", more=b"\x23\x01\0"),
-            "property twice": make.message("a", more=b"\x01\x01\x01\x01"),
-            "property cut": make.message("a", payload=b"", more=b"\x02\0"),
-            "expiry only at the end": packet(0xE0, b"\0\x05\x11\0\0\0\x01"),
+            "retain handling 3": builder.subscribe_packet("a", options=0x30),
+            "reserved options": builder.subscribe_packet("a", options=0xC0),
+            "alias 0": builder.message("a", props=b"\x23\0\0"),
+            "alias too high": builder.message("a", props=b"\x23\x01\0"),
+            "property twice": builder.message("a", props=b"\x01\x01\x01\x01"),
+            "truncated property": builder.message("a", payload=b"", props=b"\x02\0"),
+            "session expiry only in DISCONNECT": packet(0xE0, b"\0\x05\x11\0\0\0\x01"),
         }
-    make.leave()
-    # Older releases of mosquitto answer these differently.
+    builder.disconnect()
+    # Older releases of mosquitto respond differently to these cases.
     codes = dict.fromkeys(["topic b''", "topic b'a/+'", "topic b'#'", "PUBREL flags"], "81") | {"alias 0": "94"}
     codes |= dict.fromkeys(["property twice", "second CONNECT", "SUBACK", "UNSUBACK", "PUBACK 0"], "82")
     for name, sent in cases.items():
-        seen = Raw(level).until_pong(sent)
+        actual = RawClient(level).until_pong(sent)
         if name in codes:
-            differs(name, seen, [f"e0 {codes[name]}" if level == 5 else CLOSED], None)
+            assert_difference(name, actual, [f"e0 {codes[name]}" if level == 5 else CLOSED], None)
         else:
-            print("malformed", level, name, seen)
+            print("malformed", level, name, actual)
 
 
-def exchanges(level):
-    writer, reader = Raw(level, "writer"), Raw(level, "reader")
-    print("several filters", reader.subscribe("x/a", "x/b", "x/a", options=2), reader.ask(reader.request("x/b", "x/c", kind=0xA2)))
-    print("repeated", [writer.ask(writer.message("x/a", 2, flags=dup)) for dup in (0, 8)], writer.ask(ack(0x62, 1)))
-    print("once", reader.until_pong(), reader.ask(ack(0x50, 1)), reader.until_pong(ack(0x70, 1)))
-    reader.leave()
-    for qos, wrong in [(1, 0x50), (1, 0x70), (2, 0x40), (2, 0x70)]:
-        reader = Raw(level, "reader")
+def qos_flows(level):
+    writer, reader = RawClient(level, "writer"), RawClient(level, "reader")
+    suback = reader.subscribe("x/a", "x/b", "x/a", options=2)
+    print("several filters", suback, reader.round_trip(reader.subscribe_packet("x/b", "x/c", kind=0xA2)))
+    print("repeated", [writer.round_trip(writer.message("x/a", 2, flags=dup)) for dup in (0, 8)], writer.round_trip(ack(0x62, 1)))
+    print("exactly once", reader.until_pong(), reader.round_trip(ack(0x50, 1)), reader.until_pong(ack(0x70, 1)))
+    reader.disconnect()
+    for qos, wrong_type in [(1, 0x50), (1, 0x70), (2, 0x40), (2, 0x70)]:
+        reader = RawClient(level, "reader")
         reader.subscribe("x/a", options=2), writer.publish("x/a", qos), reader.next()
-        seen = reader.until_pong(ack(wrong, 1))
-        differs("wrong acknowledgement", seen, ["e0 82" if level == 5 else CLOSED], None)
+        actual = reader.until_pong(ack(wrong_type, 1))
+        assert_difference("wrong acknowledgment", actual, ["e0 82" if level == 5 else CLOSED], None)
         reader.socket.close()
 
     for qos in (1, 2):
-        reader = Raw(level, f"resumes{level}{qos}", stays=True)
+        reader = RawClient(level, f"resumes{level}{qos}", persistent=True)
         reader.subscribe("y", options=qos), writer.publish("y", qos)
         print("in flight", reader.next())
-        reader = Raw(level, f"resumes{level}{qos}", stays=True)
-        print("again", reader.connack, reader.next(), reader.until_pong(ack(0x30 + 0x10 * qos, 1)))
-        reader = Raw(level, f"resumes{level}{qos}", stays=True)
+        reader = RawClient(level, f"resumes{level}{qos}", persistent=True)
+        print("redelivered", reader.connack, reader.next(), reader.until_pong(ack(0x30 + 0x10 * qos, 1)))
+        reader = RawClient(level, f"resumes{level}{qos}", persistent=True)
         print("released", reader.until_pong(), reader.until_pong(ack(0x70, 1)))
-        print("discarded", Raw(level, f"resumes{level}{qos}").connack)
+        print("discarded", RawClient(level, f"resumes{level}{qos}").connack)
 
-    reader, sensor = Raw(level, "reader"), Raw(level, f"sensor{level}", stays=True)
-    reader.subscribe("z"), sensor.ask(sensor.message("z", 2))
-    sensor = Raw(level, f"sensor{level}", stays=True)
-    print("resent", sensor.ask(sensor.message("z", 2, flags=8)), sensor.ask(ack(0x62, 1)), reader.until_pong())
+    reader, sensor = RawClient(level, "reader"), RawClient(level, f"sensor{level}", persistent=True)
+    reader.subscribe("z"), sensor.round_trip(sensor.message("z", 2))
+    sensor = RawClient(level, f"sensor{level}", persistent=True)
+    print("resent", sensor.round_trip(sensor.message("z", 2, flags=8)), sensor.round_trip(ack(0x62, 1)), reader.until_pong())
 
     topics = ["$SYS/broker/uptime", "$SYS/broker/connection/me/state", "$share/g/a", "$own/a"]
-    reader.leave()
-    print("dollars", [writer.publish(topic) for topic in topics])
+    reader.disconnect()
+    print("dollar topics", [writer.publish(topic) for topic in topics])
 
 
 def wills(level):
-    reader = Raw(level, "reader")
+    reader = RawClient(level, "reader")
     reader.subscribe("w")
-    for first, second in [(False, False), (False, True), (True, False), (True, True)]:
-        name = f"device{level}{first}{second}"
-        old, new = Raw(level, name, first, will="w"), Raw(level, name, second)
-        print("takeover", first, second, new.connack, new.publish("w", payload=b"here"), reader.until_pong())
-        new.leave(), old.socket.close()
-    Raw(level, "broken", will="w").leave(b"\0\0")
+    for was_persistent, is_persistent in [(False, False), (False, True), (True, False), (True, True)]:
+        name = f"device{level}{was_persistent}{is_persistent}"
+        old, new = RawClient(level, name, was_persistent, will="w"), RawClient(level, name, is_persistent)
+        print("takeover", was_persistent, is_persistent, new.connack, new.publish("w", payload=b"here"), reader.until_pong())
+        new.disconnect(), old.socket.close()
+    RawClient(level, "broken", will="w").disconnect(b"\0\0")
     print("will after an error", reader.next())
     if level == 5:
-        Raw(level, "asks", will="w").leave(b"\xe0\x01\x04")
+        RawClient(level, "asks", will="w").disconnect(b"\xe0\x01\x04")
         print("will on request", reader.next())
-    reader.leave()
+    reader.disconnect()
 
-    for name, more in [("no topic", {"will": ""}), ("wildcard", {"will": "#"}), ("QoS only", {"flags": 8}), ("reserved", {"flags": 1})]:
-        differs(f"CONNECT with {name}", Raw(level, **more).connack, b"\0\x81" if level == 5 else CLOSED, None if level == 5 else CLOSED)
+    cases = [("no topic", {"will": ""}), ("wildcard", {"will": "#"}), ("QoS only", {"flags": 8}), ("reserved", {"flags": 1})]
+    for name, kwargs in cases:
+        connack = RawClient(level, **kwargs).connack
+        assert_difference(f"CONNECT with {name}", connack, b"\0\x81" if level == 5 else CLOSED, None if level == 5 else CLOSED)
 
 
 def shared_subscriptions():
-    writer, members = Raw(5, "writer"), [Raw(5, f"member{n}") for n in range(2)]
+    writer, members = RawClient(5, "writer"), [RawClient(5, f"member{n}") for n in range(2)]
     print("granted", [member.subscribe("$share/g/work", options=2 * n) for n, member in enumerate(members)])
     print("own QoS", writer.publish("work"), writer.publish("work"), [member.until_pong() for member in members])
-    print("left", members[1].until_pong(ack(0x40, 1), members[1].request("$share/g/work", "work", kind=0xA2)))
-    print("alone", writer.publish("work", flags=1), [member.until_pong() for member in members])
-    differs("shared retained", members[1].until_pong(members[1].request("$share/h/work")), ["90 00010000", "d0 "], None)
-    differs("shared with No Local", Raw(5).subscribe("$share/g/work", options=4), "e0 82", None)
+    print("unsubscribed", members[1].until_pong(ack(0x40, 1), members[1].subscribe_packet("$share/g/work", "work", kind=0xA2)))
+    print("last member", writer.publish("work", flags=1), [member.until_pong() for member in members])
+    actual = members[1].until_pong(members[1].subscribe_packet("$share/h/work"))
+    assert_difference("shared retained", actual, ["90 00010000", "d0 "], None)
+    assert_difference("shared with No Local", RawClient(5).subscribe("$share/g/work", options=4), "e0 82", None)
     for member in members:
-        member.leave()
+        member.disconnect()
 
-    member, other = Raw(5, "member0"), Raw(5, "member1")
+    member, other = RawClient(5, "member0"), RawClient(5, "member1")
     member.subscribe("$share/g/task", options=1), writer.publish("task"), member.next()
-    other.subscribe("$share/g/task"), member.leave()
-    differs("redelivery", other.next() if IS_HUB else other.ask(PING), "30 00047461736b0078", "d0 ")
+    other.subscribe("$share/g/task"), member.disconnect()
+    assert_difference("redelivery", other.next() if IS_HUB else other.round_trip(PING), "30 00047461736b0078", "d0 ")
 
 
-def details_of_version_5():
-    writer, reader = Raw(5, "writer"), Raw(5, "reader", more=b"\x21\0\x02")
+def v5_edge_cases():
+    writer, reader = RawClient(5, "writer"), RawClient(5, "reader", props=b"\x21\0\x02")
     reader.subscribe("v", options=2)
     for n in range(4):
         writer.publish("v", 2, payload=b"%d" % n)
     print("receive maximum", reader.until_pong(), reader.until_pong(ack(0x50, 1)))
-    seen = [len(reader.until_pong(answer)) - 1 for answer in (ack(0x70, 1), ack(0x50, 2, 0x80))]
-    differs("one more for each completed or refused message", seen, [1, 1], None)
-    reader.leave()
+    actual = [len(reader.until_pong(sent)) - 1 for sent in (ack(0x70, 1), ack(0x50, 2, 0x80))]
+    assert_difference("send quota after PUBCOMP or failed PUBREC", actual, [1, 1], None)
+    reader.disconnect()
 
     print("no local", writer.subscribe("mine", options=5), writer.publish("mine"), writer.until_pong())
-    for number in (1, 2):
-        print("new identifier", writer.subscribe("id", more=bytes([0x0B, number])), writer.until_pong(writer.message("id")))
-    brief = Raw(5, "brief", stays=True)
-    brief.leave(packet(0xE0, b"\0\x05\x11\0\0\0\0"))
-    print("ended by DISCONNECT", Raw(5, "brief", stays=True).connack)
+    for identifier in (1, 2):
+        print("new identifier", writer.subscribe("id", props=bytes([0x0B, identifier])), writer.until_pong(writer.message("id")))
+    short_lived = RawClient(5, "brief", persistent=True)
+    short_lived.disconnect(packet(0xE0, b"\0\x05\x11\0\0\0\0"))
+    print("ended by DISCONNECT", RawClient(5, "brief", persistent=True).connack)
 
 
 def differences():
-    echo = Raw(4, "echo")
+    echo = RawClient(4, "echo")
     echo.subscribe("e")
-    differs("QoS 2 before PUBREL", len(echo.until_pong(echo.message("e", 2))), 3, 2)
-    differs("QoS 2 repeated often", echo.until_pong(*[echo.message("e", 2, flags=8)] * 3), ["50 0001"] * 3 + ["d0 "], None)
-    differs("session expiry", b"\x11\0\x27\x8d\0" in Raw(5, "long", more=b"\x11\xff\xff\xff\xff").granted, True, False)
-    differs("long filter", Raw(4).subscribe("x" * 2_000), "90 000180", "90 000100")
-    differs("subscription identifier 0", Raw(5).subscribe("a", more=b"\x0b\0"), "e0 82", "e0 81")
-    differs("misplaced property", Raw(5).publish("a", more=b"\x11\0\0\0\0"), "e0 81", None)
-    differs("subscription identifier in PUBLISH", Raw(5).publish("a", more=b"\x0b\x01"), "e0 81", None)
-    differs("topic alias 64", Raw(5).publish("a", more=b"\x23\0\x40"), "40 000110", "e0 94")
-    differs("control character in a client id", Raw(4, "a\x01").connack, b"\0\0", CLOSED)
+    assert_difference("QoS 2 before PUBREL", len(echo.until_pong(echo.message("e", 2))), 3, 2)
+    assert_difference("QoS 2 repeated often", echo.until_pong(*[echo.message("e", 2, flags=8)] * 3), ["50 0001"] * 3 + ["d0 "], None)
+    granted = RawClient(5, "long", props=b"\x11\xff\xff\xff\xff").connack_properties
+    assert_difference("session expiry", b"\x11\0\x27\x8d\0" in granted, True, False)
+    assert_difference("long filter", RawClient(4).subscribe("x" * 2_000), "90 000180", "90 000100")
+    assert_difference("subscription identifier 0", RawClient(5).subscribe("a", props=b"\x0b\0"), "e0 82", "e0 81")
+    assert_difference("misplaced property", RawClient(5).publish("a", props=b"\x11\0\0\0\0"), "e0 81", None)
+    assert_difference("subscription identifier in PUBLISH", RawClient(5).publish("a", props=b"\x0b\x01"), "e0 81", None)
+    assert_difference("topic alias 64", RawClient(5).publish("a", props=b"\x23\0\x40"), "40 000110", "e0 94")
+    assert_difference("control character in a client id", RawClient(4, "a\x01").connack, b"\0\0", CLOSED)
 
-    # The packet has 7 bytes and its payload.
-    small, writer = Raw(5, "small", more=b"\x27\0\0\0\x20"), Raw(5, "writer")
+    # The packet size is 7 bytes plus the payload.
+    small, writer = RawClient(5, "small", props=b"\x27\0\0\0\x20"), RawClient(5, "writer")
     small.subscribe("sm"), writer.publish("sm", payload=bytes(25)), writer.publish("sm", payload=bytes(26))
-    differs("maximum packet size", len(small.until_pong()), 2, None)
+    assert_difference("maximum packet size", len(small.until_pong()), 2, None)
 
-    reader, delay = Raw(5, "reader"), b"\x18\0\0\0\xff"
+    reader, delay = RawClient(5, "reader"), b"\x18\0\0\0\xff"
     reader.subscribe("late")
-    Raw(5, "no session", will="late", will_more=delay).leave(b"\xe0\x01\x04")
-    Raw(5, "discarded", stays=True, will="late", will_more=delay).leave(b"\xe0\x01\x04")
-    Raw(5, "discarded").publish("late", payload=b"here")
-    differs("delayed wills of ended sessions", len(reader.until_pong()), 4, None)
+    RawClient(5, "no session", will="late", will_props=delay).disconnect(b"\xe0\x01\x04")
+    RawClient(5, "discarded", persistent=True, will="late", will_props=delay).disconnect(b"\xe0\x01\x04")
+    RawClient(5, "discarded").publish("late", payload=b"here")
+    assert_difference("delayed wills of ended sessions", len(reader.until_pong()), 4, None)
 
 
-IS_HUB = Raw(5).granted.startswith(b"\x22\0\x40")
+IS_HUB = RawClient(5).connack_properties.startswith(b"\x22\0\x40")
 for version in [mqtt.MQTTv31, mqtt.MQTTv311, mqtt.MQTTv5]:
     print("version", int(version))
-    every_version(version)
-version_5()
+    common_features(version)
+v5_features()
 for level in (4, 5):
-    malformed(level), exchanges(level), wills(level)
-print("client ids", [Raw(level, "", stays).connack for level in (3, 4, 5) for stays in (False, True)])
-print("unknown version", Raw(6).connack)
-shared_subscriptions(), details_of_version_5(), differences()
+    malformed(level), qos_flows(level), wills(level)
+print("client ids", [RawClient(level, "", persistent).connack for level in (3, 4, 5) for persistent in (False, True)])
+print("unknown version", RawClient(6).connack)
+shared_subscriptions(), v5_edge_cases(), differences()

@@ -1,5 +1,8 @@
-"""Uses NATS through nats-py and by hand, and prints what it sees. The hub and nats-server must give the same output.
-The deliberate differences are asserted instead, one or more for each row of their table in docs/guides/nats.md. Argument: the port."""
+"""Exercises a NATS server through nats-py and raw sockets, and prints the results. Usage: compare_nats.py PORT
+
+The hub and nats-server must produce the same output. Deliberate differences are asserted instead, at least one for each row of
+the table in docs/guides/nats.md.
+"""
 
 import asyncio
 import json
@@ -25,53 +28,53 @@ async def outcome(call):
 async def with_library():
     ann, bob = [await nats.connect(f"127.0.0.1:{PORT}", name=name, no_echo=name == "bob") for name in ("ann", "bob")]
 
-    async def settle():
-        # The library may send a ping ahead of what it has buffered.
+    async def flush_all():
+        # The library may send a ping ahead of its buffered messages.
         for client in (bob, bob, ann, ann, bob):
             await client.flush()
 
-    async def heard(sub):
-        await settle()
+    async def drain(sub):
+        await flush_all()
         return [(m.subject, m.reply, m.data, m.headers) for m in [await sub.next_msg() for _ in range(sub.pending_msgs)]]
 
     subs = [await bob.subscribe(subject) for subject in ("a.b", "a.b", "a.*", "a.>", "*.b", ">", "a.ü#$%")]
-    await settle()
+    await flush_all()
     for subject in ("a", "a.b", "a.b.c", "a.ü#$%", "a.b*", "$x.b", "A.b", "a/b", "a.%2E"):
         await ann.publish(subject)
     await bob.publish("a.b", b"no echo")
     for sub in subs:
-        print("subject", sub.subject, await heard(sub), await sub.unsubscribe())
+        print("subject", sub.subject, await drain(sub), await sub.unsubscribe())
 
     sub = await ann.subscribe("p")
     for payload in (b"", bytes(range(256)), "zürich\r\n\0".encode(), b'"quoted"', b"aGk="):
         for headers in (None, {"A": "1", "b": "x: y", "encoding": "base64"}):
             await ann.publish("p", payload, reply="answers.ü", headers=headers)
-    print("payloads", await heard(sub))
+    print("payloads", await drain(sub))
     for byte in (b"x", b"\xff"):
         await bob.publish("p", byte * bob.max_payload)
         print("largest", bob.max_payload, (await sub.next_msg(15)).data == byte * bob.max_payload)
 
     members = [await client.subscribe("jobs", queue="the:workers") for client in (ann, bob, bob)]
-    others = [await bob.subscribe("jobs", queue="audit"), await bob.subscribe("jobs")]
-    await settle()
+    other_subs = [await bob.subscribe("jobs", queue="audit"), await bob.subscribe("jobs")]
+    await flush_all()
     for n in range(150):
         await ann.publish("jobs", b"%d" % n)
-    shares = [len(await heard(member)) for member in members]
-    print("groups", sum(shares), min(shares) > 0, [len(await heard(other)) for other in others])
+    counts = [len(await drain(member)) for member in members]
+    print("groups", sum(counts), min(counts) > 0, [len(await drain(other)) for other in other_subs])
 
     async def upper(request):
-        await (request.respond(request.data.upper()) if request.data else request.respond_error("400", "say something"))
+        await (request.respond(request.data.upper()) if request.data else request.respond_error("400", "empty request"))
 
     echo = await bob.subscribe("echo", cb=upper)
     service = await nats.micro.add_service(bob, name="shout", version="1.0.0")
     await service.add_endpoint(name="shout", handler=upper)
-    await settle()
+    await flush_all()
     for subject, data in [("echo", b"\xffhi"), ("nobody", b""), ("shout", b"\xffhi"), ("shout", b""), ("$SRV.PING.none", b"")]:
         print("request", subject, [await outcome(ann.request(subject, data, 15, old_style=old)) for old in (False, True)])
     print("stats", json.loads((await ann.request("$SRV.STATS.shout", b"", 15)).data)["endpoints"][0]["num_requests"])
     print("jetstream", await outcome(ann.jetstream().account_info()))
     await echo.unsubscribe()
-    await settle()
+    await flush_all()
     for client in (ann, bob):
         await client.close()
 
@@ -83,8 +86,8 @@ def connect():
     return connection, reader, json.loads(reader.readline().removeprefix(b"INFO"))
 
 
-def by_hand(text):
-    """Sends lines and a ping, and returns what precedes its pong, then CLOSED if there is none. `|` stands for CRLF."""
+def raw_exchange(text):
+    """Sends lines and a ping, and returns the output up to the pong, or up to the close plus CLOSED. `|` stands for CRLF."""
     connection, reader, _ = connect()
     received, pings = "", 1 + text.count("|PING")
     with connection, reader:
@@ -132,16 +135,16 @@ CONVERSATIONS = [
 
 # Each is sent after SUBSCRIBED.
 OPERATIONS = [
-    # Names of operations.
+    # Operation names.
     *["", "\n", " PING", "PIN", "PINGx", "PING x", "PING\nPONG", "PONGx", "+OK", "+OKx", "+O", "HELLO", "x" * 5000],
     *["-ERR", "-ERR 'x'", "INFO", "INFO x", "INFO {}", "INFO{}", "MSG a 1 0|", "RS+ a", "A+ a", "LMSG a"],
-    *[verb + rest for verb in ("PUB", "HPUB", "SUB", "UNSUB") for rest in ("", " ", "a 0|", " a b c 0 0|")],
+    *[verb + suffix for verb in ("PUB", "HPUB", "SUB", "UNSUB") for suffix in ("", " ", "a 0|", " a b c 0 0|")],
     # Subscriptions.
     *["SUB b", "SUB b\f2", "SUB b\r2|PUB b 0|", "SUB b 2\nPUB b 0|", "SUB q g.* 2|PUB q 0|", "SUB a..b 1"],
     *[f"SUB {subject} 2" for subject in ("a..b", "a..b g", ".", "a.", ".a", ">.a", "a.>.b", "$SYS.>")],
     *[f"UNSUB 1 {limit}|PUB a 0|" for limit in ("0", "x", "-1", "+2", "2 3", "9" * 9, "1" + "0" * 9, "9" * 20)],
     "UNSUB 1 1|UNSUB 1 2|PUB a 0||PUB a 0||PUB a 0|",
-    # Sizes, blanks and line ends.
+    # Sizes, whitespace and line endings.
     *[f"PUB a {size}|x" for size in ("", "-1", "+1", "1x", "0" * 9 + "1", "1048577", "9" * 9, "1" + "0" * 9, "1 ")],
     *["PUB a 1\nx", "PUB a 1|x\nPONG", "PUB a 1|xx", "PUB a 2|x", "PUB a 1|x\rx"],
     *["PUB \t a  1|x", "PUB a\r1|x", "PUB a\f1|x", "PUB a 1\r|x"],
@@ -149,7 +152,7 @@ OPERATIONS = [
     hpub("NATS/1.0 503||"),
     # Subjects.
     *[f"PUB {subject} 0|" for subject in ("a..b", "a.", ".a", ">", "a b.*", "a >")],
-    # The longest arguments, and one byte more.
+    # Arguments at the length limit, and one byte over it.
     *[line for size in (4096, 4097) for line in ("UNSUB " + "1" * size, "PUB a" + " " * (size - 2) + "0|")],
     "SUB " + "x" * 5000,
 ]
@@ -167,7 +170,7 @@ DENIED = "-ERR 'Permissions Violation for "
 UNKNOWN = "-ERR 'Unknown Protocol Operation'|CLOSED"
 MANY_TOKENS = ".".join("x" * 40)
 
-# The row in the documentation, what is sent after SUBSCRIBED, and how the responses of nats-server and of the hub begin.
+# Each entry: documentation row, input sent after SUBSCRIBED, response prefix of nats-server, response prefix of the hub.
 DIFFERENCES = [
     ("subject", f"SUB {'x' * 2000} 2|PUB a 0|", "MSG a 1", DENIED),
     ("subject", f"SUB {MANY_TOKENS} 2|PUB a 0|", "MSG a 1", DENIED),
@@ -215,13 +218,13 @@ def check_differences():
     connection, reader, info = connect()
     connection.close(), reader.close()
     is_hub = "hubbub" in info
-    for row, text, theirs, ours in DIFFERENCES:
-        received = by_hand(SUBSCRIBED + text)
-        assert received.startswith(ours if is_hub else theirs), (row, text[:80], received[:200])
+    for row, text, nats_prefix, hub_prefix in DIFFERENCES:
+        received = raw_exchange(SUBSCRIBED + text)
+        assert received.startswith(hub_prefix if is_hub else nats_prefix), (row, text[:80], received[:200])
 
     assert (info["version"] == "2.10.0") == is_hub, info
-    # Random choices alternate once in 2^59 runs.
-    members = by_hand(QUIET + "SUB turns g 1|SUB turns g 2|" + "PUB turns 0||PING|" * 60 + "PONG")
+    # The hub uses round-robin. nats-server picks at random, which alternates strictly with probability 2^-59.
+    members = raw_exchange(QUIET + "SUB turns g 1|SUB turns g 2|" + "PUB turns 0||PING|" * 60 + "PONG")
     order = re.findall(r"MSG turns (.)", members)
     assert len(order) == 60 and all(a != b for a, b in zip(order, order[1:])) == is_hub, order
 
@@ -234,5 +237,5 @@ def check_differences():
 
 asyncio.run(with_library())
 for text in CONVERSATIONS + [SUBSCRIBED + line for line in OPERATIONS] + [f"CONNECT {options}" for options in OPTIONS]:
-    print(ascii(text.removeprefix(QUIET)[:100]), len(text), ascii(by_hand(text)))
+    print(ascii(text.removeprefix(QUIET)[:100]), len(text), ascii(raw_exchange(text)))
 check_differences()

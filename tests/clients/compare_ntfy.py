@@ -1,7 +1,7 @@
 """Sends the same requests to the hub and to ntfy, and prints `ok` or the difference for each.
 
 Usage: compare_ntfy.py HUB_ADDRESS NTFY_ADDRESS docs/reference/http-api.md. Both servers must run in UTC.
-A deliberate difference names its row in the documentation and what the hub answers, and fails if ntfy answers the same.
+A deliberate difference specifies its documentation row and the hub's expected response. It fails if ntfy responds identically.
 """
 import datetime
 import http.client
@@ -19,7 +19,7 @@ TESTED = set()
 TOPICS = (f"t{n}" for n in itertools.count())
 
 
-def ask(server, method, path, headers=None, body=None):
+def request(server, method, path, headers=None, body=None):
     """Returns the lines of the response, parsed if they are JSON."""
     if isinstance(body, dict):
         body = json.dumps(body)
@@ -33,7 +33,7 @@ def ask(server, method, path, headers=None, body=None):
 
 
 def normalize(event):
-    """Removes ids, times, the wording of errors, and what else depends on the server."""
+    """Removes ids, times, the wording of errors, and other server-specific fields."""
     if isinstance(event, str):
         return event
     if "code" in event:
@@ -55,33 +55,33 @@ def normalize(event):
 
 
 def check(name, run, differs=None):
-    """Compares what `run` returns for each server. `differs` is a row of the documentation and fields of the hub's last event."""
+    """Compares the results of `run` on both servers. `differs` is (documentation row, expected fields of the hub's last event)."""
     topic = next(TOPICS)
-    ours, theirs = ([normalize(event) for event in run(server, topic)] for server in (HUB, NTFY))
-    is_ok = ours == theirs
+    hub_result, ntfy_result = ([normalize(event) for event in run(server, topic)] for server in (HUB, NTFY))
+    is_ok = hub_result == ntfy_result
     if differs:
         subject, fields = differs
         TESTED.add(subject)
-        is_ok = not is_ok and bool(ours) and all(ours[-1].get(key) == value for key, value in fields.items())
-    print("ok" if is_ok else f"{name!s:.200}: hub {ours!s:.400}, ntfy {theirs!s:.400}")
+        is_ok = not is_ok and bool(hub_result) and all(hub_result[-1].get(key) == value for key, value in fields.items())
+    print("ok" if is_ok else f"{name!s:.200}: hub {hub_result!s:.400}, ntfy {ntfy_result!s:.400}")
 
 
-def poll(server, topic, count, query="", form="json", headers=None):
-    """Polls a topic once it has `count` messages. ntfy stores them after its response."""
-    while len(ask(server, "GET", f"/{topic}/json?poll=1&sched=1")) < count:
+def poll(server, topic, count, query="", stream_format="json", headers=None):
+    """Polls a topic once it has `count` messages. ntfy stores messages asynchronously."""
+    while len(request(server, "GET", f"/{topic}/json?poll=1&sched=1")) < count:
         time.sleep(0.005)
-    return ask(server, "GET", f"/{topic}/{form}?poll=1&{query}", headers)
+    return request(server, "GET", f"/{topic}/{stream_format}?poll=1&{query}", headers)
 
 
 def publish(headers=None, query=None, body="hi", method="POST", path="", fields=None, differs=None):
-    """Compares the response to a publish, and the message as a subscriber gets it."""
+    """Compares the response to a publish, and the message that a subscriber receives."""
 
     def run(server, topic):
         target, content = (f"/{topic}{path}", body) if fields is None else ("/", {"topic": topic, **fields})
         while True:
             start = time.monotonic()
-            response = ask(server, method, f"{target}?{urlencode(query or {})}", headers, content)
-            # ntfy gives a template 100 ms of wall-clock time, so its slow refusal says nothing about the template.
+            response = request(server, method, f"{target}?{urlencode(query or {})}", headers, content)
+            # ntfy limits a template to 100 ms of wall-clock time. Retry a slow rejection, which may be a timeout.
             if server != NTFY or response[0].get("code") != 40045 or time.monotonic() - start < 0.1:
                 break
         return response if "code" in response[0] else response + poll(server, topic, 1, "sched=1")
@@ -89,7 +89,7 @@ def publish(headers=None, query=None, body="hi", method="POST", path="", fields=
     check((method, path, headers, query, fields or body), run, differs)
 
 
-# Every name of every parameter: as a header, in the query, and as a JSON key in three cases.
+# Every alias of every parameter: as a header, in the query, and as a JSON key in three capitalizations.
 VIEW = {"action": "view", "label": "Open", "url": "https://example.org/?a=b"}
 for names, text, key, value in [
     ("x-title title t", "Tür zu", "title", None),
@@ -187,15 +187,15 @@ for fields in [
 publish(headers={"X-Priority": "5", "X-Markdown": "1", "X-Title": "a"}, fields={"priority": 0, "markdown": False, "title": "b"})
 
 
-def same_time(text):
-    """Compares a due time to the minute. Tries again if the minute changes meanwhile."""
+def check_due_time(text):
+    """Compares a due time to the minute. Retries if the minute changes meanwhile."""
     while True:
         start = time.time()
-        ours, theirs = (ask(server, "POST", f"/later?at={quote(text)}")[0] for server in (HUB, NTFY))
+        hub_result, ntfy_result = (request(server, "POST", f"/later?at={quote(text)}")[0] for server in (HUB, NTFY))
         if start // 60 == time.time() // 60:
             break
-    is_ok = "time" in ours and ours["time"] // 60 == theirs.get("time", 0) // 60
-    print("ok" if is_ok else f"{text}: hub {ours}, ntfy {theirs}")
+    is_ok = "time" in hub_result and hub_result["time"] // 60 == ntfy_result.get("time", 0) // 60
+    print("ok" if is_ok else f"{text}: hub {hub_result}, ntfy {ntfy_result}")
 
 
 DAY = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=2)
@@ -206,7 +206,7 @@ for text in [
     *(f"tomorrow {part}" for part in ("morning", "noon", "afternoon", "evening")),
     *(f"{DAY:%A}", f"{DAY:%A}, 6am", f"on {DAY:%a} at 6pm"),
 ]:
-    same_time(text)
+    check_due_time(text)
 
 # Templates.
 DATA = {"s": "a b", "n": 5, "f": 1.25, "l": [3, 1], "o": {"k": "v", "a": [{"b": True}]}, "z": None, "id": 12345678}
@@ -268,13 +268,13 @@ publish(query={"tpl": "1", "m": "{{.s}}"}, fields={"message": json.dumps(DATA), 
 publish(query={"tpl": "grafana"}, body={"status": "firing", "title": "CPU", "message": "90 %"})
 
 # Subscriptions.
-FIRST = {}
+FIRST_ID = {}
 for server in (HUB, NTFY):
-    FIRST[server] = ask(server, "POST", "/feed", {"Title": "a", "Tags": "x,y", "Priority": "5"}, "one\nline")[0]["id"]
+    FIRST_ID[server] = request(server, "POST", "/feed", {"Title": "a", "Tags": "x,y", "Priority": "5"}, "one\nline")[0]["id"]
     poll(server, "feed", 1)
-    ask(server, "POST", "/feed", {"Tags": "x"}, "two")
+    request(server, "POST", "/feed", {"Tags": "x"}, "two")
     poll(server, "feed", 2)
-    ask(server, "POST", "/feed", {"In": "1h", "Title": "a"}, "later")
+    request(server, "POST", "/feed", {"In": "1h", "Title": "a"}, "later")
 for names, values in [
     ("x-since since si", ["all", "none", "latest", "1h", "1000", "ID", "soon"]),
     ("x-scheduled scheduled sched", ["1", "no"]),
@@ -285,27 +285,27 @@ for names, values in [
     ("x-tags tags tag ta", ["x", "x,y"]),
 ]:
     for name, value in itertools.product(names.split(), values):
-        own = lambda server: value.replace("ID", FIRST[server])
-        check((name, value), lambda server, _: poll(server, "feed", 3, urlencode({name: own(server)})))
-        check((name, value), lambda server, _: poll(server, "feed", 3, headers={name: own(server)}))
-for form in ("json", "sse", "raw"):
-    check(form, lambda server, _: poll(server, "feed,empty", 3, "sched=1&title=a", form))
+        value_for = lambda server: value.replace("ID", FIRST_ID[server])
+        check((name, value), lambda server, _: poll(server, "feed", 3, urlencode({name: value_for(server)})))
+        check((name, value), lambda server, _: poll(server, "feed", 3, headers={name: value_for(server)}))
+for stream_format in ("json", "sse", "raw"):
+    check(stream_format, lambda server, _: poll(server, "feed,empty", 3, "sched=1&title=a", stream_format))
 for name in ("x-poll", "poll", "po"):
-    check(name, lambda server, _: ask(server, "GET", f"/feed/json?{name}=1"))
-    check(name, lambda server, _: ask(server, "GET", "/feed/json", {name: "yes"}))
+    check(name, lambda server, _: request(server, "GET", f"/feed/json?{name}=1"))
+    check(name, lambda server, _: request(server, "GET", "/feed/json", {name: "yes"}))
 for path in ("/feed/auth", "/feed?up=1", "/_matrix/push/v1/notify", "/a/b/c"):
-    check(path, lambda server, _: ask(server, "GET", path))
+    check(path, lambda server, _: request(server, "GET", path))
 
 
-def cached(method, path, headers=None, fields=None):
+def check_caching(method, path, headers=None, fields=None):
     """Compares the response to a publish, and whether a poll returns the message."""
 
     def run(server, topic):
         body = {"topic": topic, "message": "hi", **fields} if fields else "hi" if method == "POST" else None
-        response = ask(server, method, path.format(topic), headers, body)
-        # ntfy stores messages in order, so the first one is there by the time that this one is.
-        last = ask(server, "POST", f"/{topic}", None, "last")[0]["id"]
-        while not any(event["id"] == last for event in ask(server, "GET", f"/{topic}/json?poll=1")):
+        response = request(server, method, path.format(topic), headers, body)
+        # ntfy stores messages in order, so once this marker is stored, the first message has been processed.
+        marker_id = request(server, "POST", f"/{topic}", None, "last")[0]["id"]
+        while not any(event["id"] == marker_id for event in request(server, "GET", f"/{topic}/json?poll=1")):
             time.sleep(0.005)
         return response + poll(server, topic, 1, "sched=1")
 
@@ -313,20 +313,20 @@ def cached(method, path, headers=None, fields=None):
 
 
 for name in ("x-cache", "cache"):
-    cached("POST", "/{}", {name.title(): "no"})
-    cached("POST", f"/{{}}?{name}=no")
+    check_caching("POST", "/{}", {name.title(): "no"})
+    check_caching("POST", f"/{{}}?{name}=no")
 for value in ("0", "FALSE", "never", "yes", "1", "True", ""):
-    cached("POST", "/{}", {"Cache": value})
+    check_caching("POST", "/{}", {"Cache": value})
 for fields in ({"cache": "no"}, {"Cache": "yes"}, {"cache": ""}, {"cache": False}, {"cache": "no", "delay": "1h"}):
-    cached("POST", "/", fields=fields)
-cached("GET", "/{}/publish?cache=no")
-cached("POST", "/{}", {"Cache": "no", "In": "1h"})
+    check_caching("POST", "/", fields=fields)
+check_caching("GET", "/{}/publish?cache=no")
+check_caching("POST", "/{}", {"Cache": "no", "In": "1h"})
 
 # Deliberate differences.
 publish(body="x" * 5000, differs=("long text", {"message": "x" * 5000}))
 publish(body=b"caf\xe9 au lait", differs=("Latin-1", {"message": "café au lait"}))
 publish(headers={"Click": "door"}, differs=("`Click`", {"click": None, "message": "hi"}))
-check("poll id", lambda server, topic: ask(server, "POST", f"/{topic}?poll-id=a"), ("`Poll-ID`", {"event": "message"}))
+check("poll id", lambda server, topic: request(server, "POST", f"/{topic}?poll-id=a"), ("`Poll-ID`", {"event": "message"}))
 publish(headers={"In": "30d"}, differs=("`At`", {"scheduled": True}))
 publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, differs=("`At`", {"scheduled": True}))
 publish(headers={"At": "yesterday"}, differs=("`At`", {"code": 40004}))

@@ -1,4 +1,4 @@
-"""What Home Assistant does with a hub, through its own library: home_assistant.py URL [NAME PASSWORD]"""
+"""Exercises a hub as Home Assistant does, through aiontfy: home_assistant.py URL [NAME PASSWORD]"""
 
 import asyncio
 import sys
@@ -10,12 +10,12 @@ from yarl import URL
 TOPICS = ["ops", "alarms"]
 
 
-def show(about):
+def show(notification):
     fields = ["event", "topic", "sequence_id", "title", "message", "priority", "tags", "click", "content_type"]
-    values = [f"{name}={getattr(about, name)}" for name in fields if getattr(about, name)]
-    values += [f"action={action.label}" for action in about.actions]
-    if about.attachment:
-        values.append(f"file={about.attachment.name}, {about.attachment.type}, {about.attachment.size}")
+    values = [f"{name}={getattr(notification, name)}" for name in fields if getattr(notification, name)]
+    values += [f"action={action.label}" for action in notification.actions]
+    if notification.attachment:
+        values.append(f"file={notification.attachment.name}, {notification.attachment.type}, {notification.attachment.size}")
     print("; ".join(values))
 
 
@@ -25,13 +25,13 @@ async def main(url, name=None, password=None):
         print("account", account.username, account.role)
         if name:
             token = (await hub.generate_token("Home Assistant")).token
-            async with Ntfy(url, token=token) as same:
-                print("with a token", (await same.account()).username)
+            async with Ntfy(url, token=token) as token_client:
+                print("with a token", (await token_client.account()).username)
         await hub.version()
         await hub.can_subscribe(TOPICS)
-        heard = asyncio.Queue()
-        listening = asyncio.create_task(hub.subscribe(TOPICS, heard.put_nowait))
-        show(await heard.get())
+        received = asyncio.Queue()
+        subscription = asyncio.create_task(hub.subscribe(TOPICS, received.put_nowait))
+        show(await received.get())
         door = URL("https://door.example/open")
         actions = [ViewAction(label="Look, now", url=door), HttpAction(label="Open it", url=door, body='{"for": 1}')]
         leak = Message(
@@ -45,10 +45,10 @@ async def main(url, name=None, password=None):
             await hub.clear("alarms", "cellar"),
             await hub.delete("alarms", "cellar"),
         ]:
-            assert await heard.get() == reply, "the reply shows what subscribers get"
+            assert await received.get() == reply, "the reply must match the delivered message"
             show(reply)
         print("messages", (await hub.stats()).messages)
-        listening.cancel()
+        subscription.cancel()
 
 
 asyncio.run(main(*sys.argv[1:]))

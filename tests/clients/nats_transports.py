@@ -1,4 +1,4 @@
-"""Speaks NATS over a WebSocket, and with the TLS handshake first. Arguments: client port, NATS port, certificate."""
+"""Tests NATS over WebSocket and over handshake-first TLS. Arguments: client port, NATS port, certificate."""
 
 import asyncio
 import ssl
@@ -12,7 +12,7 @@ CLIENT_PORT, NATS_PORT, CERTIFICATE = sys.argv[1:]
 
 async def main():
     tls = ssl.create_default_context(cafile=CERTIFICATE)
-    first = await nats.connect(f"tls://localhost:{NATS_PORT}", tls=tls, tls_handshake_first=True, connect_timeout=30)
+    tls_client = await nats.connect(f"tls://localhost:{NATS_PORT}", tls=tls, tls_handshake_first=True, connect_timeout=30)
     async with connect(f"ws://127.0.0.1:{CLIENT_PORT}/nats", ping_interval=None) as socket:
 
         async def exchange(lines):
@@ -29,19 +29,19 @@ async def main():
         received = await exchange([b"CONNECT {}", b"SUB a 1", b"SUB a word", b"SUB a..b 2", b"SUB r 3"])
         assert received == b"+OK\r\n" * 3 + b"-ERR 'Invalid Subject'\r\n+OK\r\n", received
 
-        # Each of the three sizes of a frame header. The subscriptions share the bytes of the largest message.
+        # Covers all three WebSocket length encodings. The subscriptions share the buffer of the largest message.
         for size in (1, 200, 100_000):
             payload = b"\xff" * size
-            await first.publish("a", payload)
-            # The library may send a ping ahead of what it has buffered.
-            await first.flush(30)
-            await first.flush(30)
+            await tls_client.publish("a", payload)
+            # The library may send a ping ahead of its buffered messages.
+            await tls_client.flush(30)
+            await tls_client.flush(30)
             one, two = [b"MSG a %s %d\r\n%s\r\n" % (sid, size, payload) for sid in (b"1", b"word")]
             assert await exchange([]) in (one + two, two + one), size
 
         received = await exchange([b"PUB echo r 2", b"hi"])
         assert b"MSG r 3 2\r\nhi\r\n" in received, received
-    await first.close()
+    await tls_client.close()
 
 
 asyncio.run(main())

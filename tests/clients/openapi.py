@@ -1,6 +1,7 @@
 """Validates /openapi.json, calls every operation in it, and validates each request and response against its schema.
 
-Arguments: the address and the operator token of two hubs, both of which it stops. An undocumented key is an error.
+Usage: openapi.py ADDRESS TOKEN SECOND_ADDRESS SECOND_TOKEN, with the operator tokens of two hubs. The script stops both hubs.
+An undocumented key is an error.
 """
 
 import json
@@ -95,19 +96,19 @@ def query(verb, /, **arguments):
     return command(verb, **arguments)
 
 
-def until(condition):
+def wait_until(condition):
     while not (result := condition()):
         time.sleep(0.01)
     return result
 
 
-def tcp(first, expected):
-    """Opens a connection to the client port, sends bytes, and reads until the expected ones have arrived."""
+def tcp(data, expected):
+    """Opens a connection to the client port, sends bytes, and reads until `expected` has arrived."""
     connection, received = socket.create_connection(ADDRESS.split(":")), b""
-    connection.sendall(first)
+    connection.sendall(data)
     while expected not in received:
-        received += (more := connection.recv(4096))
-        assert more, received
+        received += (chunk := connection.recv(4096))
+        assert chunk, received
     return connection
 
 
@@ -154,7 +155,7 @@ def channels():
         assert query("who", channel="jobs")["clients"] and query("groups")["groups"]
         command("group", action="retry", group="workers", channel="jobs")
         command("kick", name="bob")
-    until(lambda: query("clients", state="closed")["clients"])
+    wait_until(lambda: query("clients", state="closed")["clients"])
     command("group", action="delete", group="workers", channel="jobs")
 
     command("import", messages=query("history", channel="jobs")["messages"])
@@ -168,9 +169,9 @@ def mqtt():
     # MQTT 3.1.1: CONNECT with a persistent session, and a retained PUBLISH with QoS 1, up to its PUBACK.
     packets = b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01c" + b"\x33\x06\0\x01r\0\x01x"
     tcp(packets, b"\x40\x02\0\x01").close()
-    until(lambda: query("retained")["retained"])
+    wait_until(lambda: query("retained")["retained"])
     command("unretain", channel="r")
-    command("discard", session_id=until(lambda: query("sessions")["sessions"])[0]["id"])
+    command("discard", session_id=wait_until(lambda: query("sessions")["sessions"])[0]["id"])
 
 
 def server():
@@ -196,8 +197,8 @@ def accounts():
     command("token", action="delete", of=restricted["id"])
 
 
-for part in (ntfy_api, channels, mqtt, server, accounts):
-    part()
+for scenario in (ntfy_api, channels, mqtt, server, accounts):
+    scenario()
 command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))
 

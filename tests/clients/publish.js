@@ -1,4 +1,4 @@
-// Publishes with the package ntfy, and prints the replies: publish.js URL FILE [NAME PASSWORD]
+// Publishes with the ntfy npm package, and prints the replies: publish.js URL FILE [NAME PASSWORD]
 
 import { NtfyClient } from "ntfy";
 
@@ -8,7 +8,7 @@ const actions = [
   { type: "view", label: "Open", url: "https://door.example/", clear: true },
   { type: "http", label: "Close", url: "https://door.example/close", method: "PUT", headers: { "X-Why": "cold" } },
 ];
-const said = { title: "Door", priority: 4, tags: ["door", "warning"], actions };
-for (const message of [{ ...said, message: "It is open" }, { fileAttachment: file }]) {
+const fields = { title: "Door", priority: 4, tags: ["door", "warning"], actions };
+for (const message of [{ ...fields, message: "It is open" }, { fileAttachment: file }]) {
   console.log(JSON.stringify(await client.publish(message)));
 }

@@ -1,17 +1,17 @@
-// The tour of MQTT (tests/brokers/tours.rs) with npm's mqtt. Arguments: the certificate, and the ports of two servers.
+// Runs the MQTT feature tour (tests/tests/brokers/tours.rs) with MQTT.js: tour_mqtt.js CERTIFICATE PORT SECOND_PORT
 import { EventEmitter, on, once } from "node:events";
 import { readFileSync } from "node:fs";
 import mqtt from "mqtt";
 
-const [certificate, first, second] = process.argv.slice(1);
-const all = new EventEmitter();
-const messages = on(all, "message");
+const [certificate, firstPort, secondPort] = process.argv.slice(1);
+const emitter = new EventEmitter();
+const messages = on(emitter, "message");
 
-async function connect(clientId, url, more) {
+async function connect(clientId, url, options) {
   const login = { ca: readFileSync(certificate), username: "ann", password: "correct-horse" };
   const session = { clientId, protocolVersion: 5, clean: false, properties: { sessionExpiryInterval: 300 } };
-  const client = mqtt.connect(url, { ...login, ...session, reconnectPeriod: 0, ...more });
-  client.on("message", (_topic, _payload, packet) => all.emit("message", packet));
+  const client = mqtt.connect(url, { ...login, ...session, reconnectPeriod: 0, ...options });
+  client.on("message", (_topic, _payload, packet) => emitter.emit("message", packet));
   return [client, (await once(client, "connect"))[0].sessionPresent];
 }
 
@@ -21,12 +21,13 @@ async function show() {
   return message;
 }
 
-const code = (call) => call.catch((error) => String(error.packet?.granted?.[0] ?? error.code));
-console.log("wrong password", await code(connect("nobody", `mqtts://localhost:${first}`, { password: "wrong" })));
+const errorCode = (call) => call.catch((error) => String(error.packet?.granted?.[0] ?? error.code));
+console.log("wrong password", await errorCode(connect("nobody", `mqtts://localhost:${firstPort}`, { password: "wrong" })));
 const will = { topic: "team/will", payload: "gone", qos: 1 };
-const [sensor] = await connect("sensor", `wss://localhost:${first}/mqtt`, { will });
-let [app, wasThere] = await connect("app", `mqtts://localhost:${first}`);
-console.log("closed", await code(app.subscribeAsync("secret/#")), await code(sensor.publishAsync("secret", "x", { qos: 1 })));
+const [sensor] = await connect("sensor", `wss://localhost:${firstPort}/mqtt`, { will });
+let [app, sessionPresent] = await connect("app", `mqtts://localhost:${firstPort}`);
+const subscribeError = await errorCode(app.subscribeAsync("secret/#"));
+console.log("closed", subscribeError, await errorCode(sensor.publishAsync("secret", "x", { qos: 1 })));
 await sensor.publishAsync("team/state", "on", { qos: 1, retain: true });
 await app.subscribeAsync("team/+", { qos: 2 });
 await show();
@@ -40,14 +41,14 @@ await sensor.publishAsync((await show()).properties.responseTopic, "22");
 await show();
 sensor.end(true);
 await show();
-for (const [step, port] of [["restart", first], ["kill", second]]) {
-  // Once this is answered, the hub has all acknowledgements.
+for (const [step, port] of [["restart", firstPort], ["kill", secondPort]]) {
+  // The SUBACK confirms that the hub has received all earlier acknowledgments.
   await app.subscribeAsync("team/none/a");
   await app.endAsync();
   console.log(step);
   await once(process.stdin, "data");
-  [app, wasThere] = await connect("app", `mqtts://localhost:${port}`);
-  console.log(`session ${wasThere}`);
+  [app, sessionPresent] = await connect("app", `mqtts://localhost:${port}`);
+  console.log(`session ${sessionPresent}`);
   await show();
 }
 process.exit(0);

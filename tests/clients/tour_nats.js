@@ -1,4 +1,4 @@
-// The tour of NATS (tests/brokers/tours.rs) with npm's nats. Arguments: the certificate, and the port of one server.
+// Runs the NATS feature tour (tests/tests/brokers/tours.rs) with the nats npm package: tour_nats.js CERTIFICATE PORT
 import { connect, headers } from "nats";
 
 const [caFile, port] = process.argv.slice(1);
@@ -9,13 +9,13 @@ const iterate = (stream) => stream[Symbol.asyncIterator]();
 const next = async (iterator) => (await iterator.next()).value;
 const events = iterate(client.status());
 
-async function event(type) {
-  const one = await next(events);
-  return one.type === type ? one : event(type);
+async function waitForStatus(type) {
+  const status = await next(events);
+  return status.type === type ? status : waitForStatus(type);
 }
 
 client.publish("secret");
-console.log((await event("error")).permissionContext.subject === "secret" ? "closed" : "open");
+console.log((await waitForStatus("error")).permissionContext.subject === "secret" ? "closed" : "open");
 const subs = [client.subscribe("team.*"), client.subscribe("team.t", { queue: "g" })].map(iterate);
 const unit = headers();
 unit.set("unit", "C");
@@ -30,7 +30,7 @@ for (const subject of ["team.do.twice", "upper"]) {
   console.log((await client.request(subject, "hi", { timeout: 15000 })).string());
 }
 console.log("call\nkill");
-await event("reconnect");
+await waitForStatus("reconnect");
 await client.flush();
 console.log("moved");
 console.log((await next(subs[0])).string());

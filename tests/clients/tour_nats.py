@@ -1,4 +1,4 @@
-"""The tour of NATS (tests/brokers/tours.rs) with nats-py. Arguments: the certificate, and the port of one server."""
+"""Runs the NATS feature tour (tests/tests/brokers/tours.rs) with nats-py: tour_nats.py CERTIFICATE PORT"""
 
 import asyncio
 import ssl
@@ -9,14 +9,14 @@ import nats.micro
 
 
 async def main(certificate, port):
-    errors, back = asyncio.Queue(), asyncio.Queue()
+    errors, reconnects = asyncio.Queue(), asyncio.Queue()
 
     async def reconnected():
-        await back.put(None)
+        await reconnects.put(None)
 
-    async def connect(password, **more):
+    async def connect(password, **options):
         tls = ssl.create_default_context(cafile=certificate)
-        return await nats.connect(f"tls://127.0.0.1:{port}", user="ann", password=password, tls=tls, connect_timeout=15, **more)
+        return await nats.connect(f"tls://127.0.0.1:{port}", user="ann", password=password, tls=tls, connect_timeout=15, **options)
 
     try:
         await connect("wrong", allow_reconnect=False)
@@ -39,7 +39,7 @@ async def main(certificate, port):
     for subject in ("team.do.twice", "upper"):
         print((await client.request(subject, b"hi", 15)).data.decode())
     print("call\nkill")
-    await back.get()
+    await reconnects.get()
     await client.flush()
     print("moved")
     print((await subs[0].next_msg(15)).data.decode())

@@ -1,4 +1,4 @@
-"""The tour of MQTT (tests/brokers/tours.rs) with paho. Arguments: the certificate, and the ports of two servers."""
+"""Runs the MQTT feature tour (tests/tests/brokers/tours.rs) with paho: tour_paho.py CERTIFICATE PORT SECOND_PORT"""
 
 import queue
 import sys
@@ -7,8 +7,8 @@ import paho.mqtt.client as mqtt
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-certificate, first, second = sys.argv[1:]
-answers, messages = queue.Queue(), queue.Queue()
+certificate, first_port, second_port = sys.argv[1:]
+acks, messages = queue.Queue(), queue.Queue()
 
 
 def connect(name, port, password="correct-horse", transport="tcp"):
@@ -18,19 +18,19 @@ def connect(name, port, password="correct-horse", transport="tcp"):
     client.username_pw_set("ann", password)
     if name == "sensor":
         client.will_set("team/will", "gone", 1)
-    client.on_connect = lambda _, __, flags, code, ___: answers.put(code.value or str(flags.session_present).lower())
-    client.on_subscribe = lambda _, __, ___, codes, ____: answers.put(codes[0].value)
-    client.on_publish = lambda _, __, ___, code, ____: answers.put(code.value)
+    client.on_connect = lambda _, __, flags, code, ___: acks.put(code.value or str(flags.session_present).lower())
+    client.on_subscribe = lambda _, __, ___, codes, ____: acks.put(codes[0].value)
+    client.on_publish = lambda _, __, ___, code, ____: acks.put(code.value)
     client.on_message = lambda _, __, message: (client.ack(message.mid, message.qos), messages.put(message))
-    wishes = Properties(PacketTypes.CONNECT)
-    wishes.SessionExpiryInterval = 300
-    client.connect("localhost", int(port), clean_start=False, properties=wishes)
+    connect_properties = Properties(PacketTypes.CONNECT)
+    connect_properties.SessionExpiryInterval = 300
+    client.connect("localhost", int(port), clean_start=False, properties=connect_properties)
     client.loop_start()
-    return client, answers.get()
+    return client, acks.get()
 
 
-def answer(_):
-    return answers.get()
+def wait_for_ack(_):
+    return acks.get()
 
 
 def show():
@@ -39,29 +39,29 @@ def show():
     return message
 
 
-print("wrong password", connect("nobody", first, "wrong")[1])
-(sensor, _), (app, _) = connect("sensor", first, transport="websockets"), connect("app", first)
-print("closed", answer(app.subscribe("secret/#")), answer(sensor.publish("secret", "x", 1)))
-answer(sensor.publish("team/state", "on", 1, True))
-answer(app.subscribe("team/+", 2))
+print("wrong password", connect("nobody", first_port, "wrong")[1])
+(sensor, _), (app, _) = connect("sensor", first_port, transport="websockets"), connect("app", first_port)
+print("closed", wait_for_ack(app.subscribe("secret/#")), wait_for_ack(sensor.publish("secret", "x", 1)))
+wait_for_ack(sensor.publish("team/state", "on", 1, True))
+wait_for_ack(app.subscribe("team/+", 2))
 show()
 for qos in range(3):
-    answer(sensor.publish("team/t", "21", qos))
+    wait_for_ack(sensor.publish("team/t", "21", qos))
     show()
-answer(sensor.subscribe("$share/g/team/ask/#"))
-asking = Properties(PacketTypes.PUBLISH)
-asking.ResponseTopic = "team/answer"
-answer(app.publish("team/ask/t", "?", properties=asking))
-answer(sensor.publish(show().properties.ResponseTopic, "22"))
+wait_for_ack(sensor.subscribe("$share/g/team/ask/#"))
+request_properties = Properties(PacketTypes.PUBLISH)
+request_properties.ResponseTopic = "team/answer"
+wait_for_ack(app.publish("team/ask/t", "?", properties=request_properties))
+wait_for_ack(sensor.publish(show().properties.ResponseTopic, "22"))
 show()
 sensor.disconnect(mqtt.ReasonCode(PacketTypes.DISCONNECT, "Disconnect with will message"))
 show()
-for step, port in [("restart", first), ("kill", second)]:
-    # Once this is answered, the hub has all acknowledgements.
-    answer(app.subscribe("team/none/a"))
+for step, port in [("restart", first_port), ("kill", second_port)]:
+    # The SUBACK confirms that the hub has received all earlier acknowledgments.
+    wait_for_ack(app.subscribe("team/none/a"))
     app.disconnect()
     app.loop_stop()
     input(step + "\n")
-    app, was_there = connect("app", port)
-    print("session", was_there)
+    app, session_present = connect("app", port)
+    print("session", session_present)
     show()

@@ -1,4 +1,4 @@
-"""Sends each line of its input over a WebSocket, and prints what comes: websocket.py URL"""
+"""Sends each line of standard input over a WebSocket, and prints the received messages: websocket.py URL"""
 
 import sys
 import threading

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""A worker from outside that serves `normalize` instead of the hub, over the hub's native JSON lines.
+"""An external worker that overrides the built-in `normalize` service, using the native JSON protocol.
 
-It connects as any client does, says that it serves, and answers what it is asked. Its own idea of a
-canonical name is small: NFKC, no titles in front, each word with a capital.
+The worker connects as an ordinary client, registers the service and responds to requests. Its normalization
+is minimal: it applies NFKC, strips leading titles and capitalizes each word.
 
     python3 normalize_worker.py --at 127.0.0.1:7411
 
-With --hold it takes requests and never answers, for trying what becomes of them when it dies. Exit codes:
-0 the hub has closed the connection, 1 the hub refused it, 2 there is no hub.
+With --hold, the worker accepts requests but never responds, to test redelivery after a worker dies.
+Exit codes: 0 the hub closed the connection, 1 registration rejected, 2 connection failed.
 """
 
 import argparse
@@ -26,8 +26,8 @@ def normalized(name):
     return " ".join(word.capitalize() for word in words)
 
 
-def answer(data, worker):
-    """The result of a request, or what is wrong with it."""
+def handle_request(data, worker):
+    """Returns the response fields for a request: either `data` or `error`."""
     name = data if isinstance(data, str) else data.get("name") if isinstance(data, dict) else None
     if not isinstance(name, str) or not name.strip():
         return {"error": 'normalize takes a name: a text, or {"name":T}'}
@@ -37,17 +37,17 @@ def answer(data, worker):
 
 
 def serve(sock, args):
-    def say(command):
+    def send(command):
         sock.sendall(json.dumps(command).encode() + b"\n")
 
-    say({"op": "serve", "service": "normalize", "about": "names, by a worker from outside", "id": "serve"})
+    send({"op": "serve", "service": "normalize", "about": "normalizes names in an external worker", "id": "serve"})
     for line in sock.makefile("r", encoding="utf-8"):
         message = json.loads(line)
         if message.get("event") == "request" and message.get("service") == "normalize":
             print(f"asked: {json.dumps(message['data'], ensure_ascii=False)}", flush=True)
             if not args.hold:
-                result = answer(message["data"], args.name)
-                say({"op": "respond", "request_id": message["request_id"], **result})
+                result = handle_request(message["data"], args.name)
+                send({"op": "respond", "request_id": message["request_id"], **result})
         elif "error" in message:
             print(f"error: {message['error']}", file=sys.stderr, flush=True)
             if message.get("re") == "serve":
@@ -60,9 +60,9 @@ def serve(sock, args):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--at", default="127.0.0.1:7411", help="the hub's address")
-    parser.add_argument("--name", default="worker", help="what it calls itself in its answers")
-    parser.add_argument("--hold", action="store_true", help="take requests, and never answer")
-    parser.add_argument("--when-told", action="store_true", help="say ready, and connect at the next line of input")
+    parser.add_argument("--name", default="worker", help="the worker name to include in responses")
+    parser.add_argument("--hold", action="store_true", help="accept requests but never respond")
+    parser.add_argument("--when-told", action="store_true", help="print ready, then wait for a line of input before connecting")
     args = parser.parse_args()
     if args.when_told:
         print("ready", flush=True)

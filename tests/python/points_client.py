@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""A client of the random points server, written after the description of its bytes and nothing else.
+"""A client for the legacy random points protocol, written from its specification alone.
 
-Whoever connects is sent 81 bytes and the close. The 16 at offset 34 are four unsigned 32-bit integers,
+The server sends 81 bytes and closes the connection. The 16 bytes at offset 34 are four unsigned 32-bit integers,
 each mapped linearly onto [-1, 1].
 
     python3 points_client.py --at 127.0.0.1:5000
     python3 points_client.py --at 127.0.0.1:5000 --at-once 200
 
-Exit codes: 0 all were served, 1 somebody was not, or not as described, 2 there is no server.
+Exit codes: 0 success, 1 missing or invalid response, 2 connection failed.
 """
 
 import argparse
@@ -17,34 +17,34 @@ import struct
 import sys
 import time
 
-BEFORE = b"You requested some random bytes:\n\n"
-BEHIND = b"  \n\nYou want fries with that?\n\n"
+PREFIX = b"You requested some random bytes:\n\n"
+SUFFIX = b"  \n\nYou want fries with that?\n\n"
 
 
-def points(answer):
-    """The two points of an answer, each as two numbers."""
-    if len(answer) != 81:
-        raise ValueError(f"{len(answer)} bytes instead of 81")
-    if not (answer.startswith(BEFORE) and answer.endswith(BEHIND)):
-        raise ValueError(f"other words: {answer!r}")
-    numbers = [n / 0xFFFFFFFF * 2 - 1 for n in struct.unpack("<4I", answer[34:50])]
+def parse_points(response):
+    """Parses a response into two (x, y) points."""
+    if len(response) != 81:
+        raise ValueError(f"expected 81 bytes, got {len(response)}")
+    if not (response.startswith(PREFIX) and response.endswith(SUFFIX)):
+        raise ValueError(f"unexpected text around the random bytes: {response!r}")
+    numbers = [n / 0xFFFFFFFF * 2 - 1 for n in struct.unpack("<4I", response[34:50])]
     return numbers[:2], numbers[2:]
 
 
-def one(address, timeout):
+def fetch_one(address, timeout):
     with socket.create_connection(address, timeout=timeout) as sock:
-        answer = b""
+        response = b""
         while chunk := sock.recv(4096):
-            answer += chunk
-    first, second = points(answer)
+            response += chunk
+    first, second = parse_points(response)
     print("First point:  A ( %.12f, %.12f )" % tuple(first))
     print("Second point: B ( %.12f, %.12f )" % tuple(second))
 
 
-def many(address, count, timeout):
-    """Connects so often before it reads anything, and returns how many were served and what failed."""
+def fetch_concurrently(address, count, timeout):
+    """Opens `count` connections before reading any. Returns the distinct random payloads and the errors."""
     selector = selectors.DefaultSelector()
-    socks, failures, seen = [], [], set()
+    socks, failures, payloads = [], [], set()
     for _ in range(count):
         try:
             socks.append(socket.create_connection(address, timeout=timeout))
@@ -53,8 +53,8 @@ def many(address, count, timeout):
     for sock in socks:
         sock.setblocking(False)
         selector.register(sock, selectors.EVENT_READ, bytearray())
-    waiting, deadline = len(socks), time.monotonic() + timeout
-    while waiting and time.monotonic() < deadline:
+    pending, deadline = len(socks), time.monotonic() + timeout
+    while pending and time.monotonic() < deadline:
         for key, _ in selector.select(timeout=0.5):
             try:
                 chunk = key.fileobj.recv(4096)
@@ -62,35 +62,35 @@ def many(address, count, timeout):
                 chunk, key.data[:] = b"", b""
                 failures.append(str(error))
                 selector.unregister(key.fileobj)
-                waiting -= 1
+                pending -= 1
                 continue
             key.data.extend(chunk)
             if chunk:
                 continue
             selector.unregister(key.fileobj)
-            waiting -= 1
+            pending -= 1
             try:
-                points(bytes(key.data))
-                seen.add(bytes(key.data[34:50]))
+                parse_points(bytes(key.data))
+                payloads.add(bytes(key.data[34:50]))
             except ValueError as error:
                 failures.append(str(error))
-    failures += ["no answer in time"] * waiting
+    failures += ["timed out waiting for a response"] * pending
     for sock in socks:
         sock.close()
-    return seen, failures
+    return payloads, failures
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--at", default="127.0.0.1:5000", help="the server's address")
-    parser.add_argument("--at-once", type=int, metavar="N", help="so many connections at once")
+    parser.add_argument("--at-once", type=int, metavar="N", help="number of concurrent connections")
     parser.add_argument("--timeout", type=float, default=60, help="seconds")
     args = parser.parse_args()
     host, _, port = args.at.rpartition(":")
     address = (host.strip("[]"), int(port))
     try:
         if args.at_once is None:
-            one(address, args.timeout)
+            fetch_one(address, args.timeout)
             return 0
     except ValueError as error:
         print(f"error: {args.at}: {error}", file=sys.stderr)
@@ -98,11 +98,11 @@ def main():
     except OSError as error:
         print(f"error: {args.at}: {error}", file=sys.stderr)
         return 2
-    seen, failures = many(address, args.at_once, args.timeout)
-    print(f"served {args.at_once - len(failures)}, failed {len(failures)}, different {len(seen)}")
+    payloads, failures = fetch_concurrently(address, args.at_once, args.timeout)
+    print(f"served {args.at_once - len(failures)}, failed {len(failures)}, different {len(payloads)}")
     for failure in sorted(set(failures)):
         print(f"error: {failure}", file=sys.stderr)
-    return 1 if failures or len(seen) != args.at_once else 0
+    return 1 if failures or len(payloads) != args.at_once else 0
 
 
 if __name__ == "__main__":
