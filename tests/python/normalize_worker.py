@@ -30,7 +30,7 @@ def handle_request(data, worker):
     """Returns the response fields for a request: either `data` or `error`."""
     name = data if isinstance(data, str) else data.get("name") if isinstance(data, dict) else None
     if not isinstance(name, str) or not name.strip():
-        return {"error": 'normalize takes a name: a text, or {"name":T}'}
+        return {"error": 'normalize requires a name: a string, or {"name":T}'}
     if isinstance(data, str):
         return {"data": normalized(name)}
     return {"data": {"name": name, "normalized": normalized(name), "kind": "person", "worker": worker}}
